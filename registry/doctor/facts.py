@@ -172,6 +172,8 @@ class Finding(Record, frozen=True, kw_only=True):
     """What is wrong, in words."""
     fix: str
     """What to do about it."""
+    target: str = ""
+    """The service at which a denied call ends, if that is not the one in ``subject``."""
 
 
 class CheckResult(Record, frozen=True, kw_only=True):

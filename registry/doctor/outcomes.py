@@ -149,15 +149,17 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
             if reason := _denial(rules.verdict(source, service), default=facts.default_allow):
                 is_failover = service != branch.targets[0].service
                 verb = "fails over" if is_failover else "leads"
-                way, allow = "", "Allow"
+                way, allow, other = "", "Allow", ""
                 if service != call.destination:
-                    way = f"it {verb} to {service}, and "  # the UI's link reads the target here
+                    way, other = f"it {verb} to {service}, and ", service
                     allow = f"If {service} is the right target and runs, allow"
-                yield (warning if is_failover else error)(
-                    call.subject,
-                    f"{way}the {caller} is denied: {reason}",
-                    f"{allow} it with `lictor intention create -replace {source} {service}`"
+                yield Finding(
+                    severity="warning" if is_failover else "error",
+                    subject=call.subject,
+                    cause=f"{way}the {caller} is denied: {reason}",
+                    fix=f"{allow} it with `lictor intention create -replace {source} {service}`"
                     f"{other_fix}.",
+                    target=other,
                 )
     if unknown:
         raise Skipped(unknown)

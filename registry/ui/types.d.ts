@@ -579,6 +579,7 @@ interface Finding {
   Subject: string;
   Cause: string;
   Fix: string;
+  Target?: string;
 }
 
 // -- ACL

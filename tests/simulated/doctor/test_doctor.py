@@ -196,7 +196,9 @@ async def test_a_dead_end_comes_before_the_denial_at_its_end(cluster):
     await intend(cluster, "web", "api", "allow")
     redirect = {"Kind": "service-resolver", "Name": "api", "Redirect": {"Service": "orders"}}
     await put(cluster, "config", redirect)
-    assert list(await findings(cluster)) == ["upstream-dead-end", "upstream-denied"]
+    found = await findings(cluster)
+    assert list(found) == ["upstream-dead-end", "upstream-denied"]
+    assert [each["Target"] for each in found["upstream-denied"]] == ["orders"]
 
 
 @simulated(3, **SAFE, **{"autopilot.max_trailing_logs": 10})

@@ -11,7 +11,7 @@ import { datacenter, here, navigate, param } from "../core/location.js";
 import { settings } from "../core/session.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
-import { instanceLink } from "./service.js";
+import { instanceLink } from "./services.js";
 
 /** @type {Column<DNSExplanation["Considered"][number]>[]} */
 const COLUMNS = [

@@ -9,7 +9,7 @@ import { count } from "../core/format.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { serviceLink } from "./services.js";
-import { servicesIn } from "./status/findings.js";
+import { endsOf, servicesIn } from "./status/findings.js";
 
 /** @type {Record<string, Tone>} */
 const TONES = { error: "bad", warning: "warn", ok: "good", skipped: "plain" };
@@ -20,10 +20,7 @@ const TONES = { error: "bad", warning: "warn", ok: "good", skipped: "plain" };
  */
 function subject(check, finding) {
   const services = servicesIn(check, finding);
-  return finding.Subject.split(" => ").map((name, index) => [
-    index > 0 && " → ",
-    services.includes(name) ? serviceLink(name) : name,
-  ]);
+  return endsOf(finding).map((name, index) => [index > 0 && " → ", services.includes(name) ? serviceLink(name) : name]);
 }
 
 /** @param {DoctorCheck} check */

@@ -10,8 +10,8 @@ import { table } from "../components/table.js";
 import { sameName } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import * as sources from "../core/sources.js";
-import { addressOf, instanceLink, openMark, sidecarFinder } from "./service.js";
-import { serviceLink } from "./services.js";
+import { addressOf, openMark, sidecarFinder } from "./service.js";
+import { instanceLink, serviceLink } from "./services.js";
 
 /** @param {Upstream} upstream */
 function destination({ DestinationType, DestinationName, Datacenter }) {

@@ -11,8 +11,7 @@ import { h } from "../core/dom.js";
 import { count, hostPort, number } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
-import { instanceLink } from "./service.js";
-import { serviceLink } from "./services.js";
+import { instanceLink, serviceLink } from "./services.js";
 import { sessionTable } from "./sessions.js";
 
 const MAX_CHECKS = 100;

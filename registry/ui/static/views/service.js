@@ -16,6 +16,7 @@ import { dns } from "./dns.js";
 import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
+import { instanceLink } from "./services.js";
 import { statusHeader } from "./status/header.js";
 import { OPEN } from "./status/rows.js";
 import { tap } from "./tap.js";
@@ -79,14 +80,6 @@ function dashboard(name) {
     encodeURIComponent(values.get(variable) ?? "default"),
   );
   return anchor;
-}
-
-/**
- * @param {string} node
- * @param {{Service: string, ID: string}} service
- */
-export function instanceLink(node, { Service, ID }, text = ID) {
-  return link(text, to(["services", Service, "instances", node, ID, "health-checks"]));
 }
 
 /** @param {Instance} instance */

@@ -22,6 +22,14 @@ const MAX_ADVICE = 3;
 /** @param {string} name */
 export const serviceLink = (name) => link(name, to(["services", name]));
 
+/**
+ * @param {string} node
+ * @param {{Service: string, ID: string}} service
+ */
+export function instanceLink(node, { Service, ID }, text = ID) {
+  return link(text, to(["services", Service, "instances", node, ID, "health-checks"]));
+}
+
 /** @param {Row} row */
 function health({ counts, alerts, jobs, InstanceCount, ChecksPassing }) {
   const failing = STATUSES.filter((status) => status !== "passing" && counts[status]);

@@ -6,12 +6,20 @@
  */
 
 /**
+ * The source and the destination of a finding about a call; otherwise its subject alone.
+ * @param {Finding} finding
+ */
+export const endsOf = ({ Subject }) => Subject.split(" => ");
+
+/**
  * The services in the subject of a finding: both ends of a call, the owner of a config entry, or one service.
  * @param {DoctorCheck} check
  * @param {Finding} finding
  */
-export function servicesIn({ Code }, { Subject }) {
-  if (Subject.includes(" => ")) return Subject.split(" => ").filter((name) => name !== "*");
+export function servicesIn({ Code }, finding) {
+  const { Subject } = finding;
+  const ends = endsOf(finding);
+  if (ends.length > 1) return ends.filter((name) => name !== "*");
   const entry = Subject.match(/^(?:service-\w+|\w+-gateway)\/(.+)/);
   if (entry) return [entry[1]];
   return /^(service-|instance-(open|loopback)|protocol-|env-restart-)/.test(Code) ? [Subject] : [];

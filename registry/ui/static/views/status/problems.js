@@ -5,7 +5,7 @@ import { count, duration, number, percent, visible } from "../../core/format.js"
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { isTCP } from "../topology/traffic.js";
-import { isAboutUpstream } from "./findings.js";
+import { endsOf, isAboutUpstream } from "./findings.js";
 import { PROTOCOL_FINDING, protocolMark } from "./protocols.js";
 import { subsetName, versionOf } from "./release.js";
 import { successTone, symptomsOf, unitOf } from "./symptoms.js";
@@ -64,15 +64,14 @@ const explain = (query) => ["Explain the decision", to(["intentions", "explain"]
  * @returns {Link}
  */
 function nextStep(finding, name) {
-  const { code, Subject, Cause } = finding;
-  const [source, destination] = Subject.split(" => ");
+  const { code, Target } = finding;
+  const [source, destination] = endsOf(finding);
   if (code.startsWith("proxy-")) return ["Proxies", to(["proxies"], { filter: name })];
   if (code === "service-no-healthy-instance") return ["Changes of health", to(["services", name, "timeline"])];
   if (code.startsWith("instance-")) return ["Instances", to(["services", name, "instances"])];
   if (!destination) return ["Doctor", to(["doctor"])];
   // the intentions of the service at which a route ends decide
-  const target = Cause.match(/^it (?:leads|fails over) to (.+?), and the /)?.[1] ?? destination;
-  if (code.endsWith("-denied")) return explain({ source, destination: target });
+  if (code.endsWith("-denied")) return explain({ source, destination: Target ?? destination });
   if (code.endsWith("-dead-end")) return showRouting(destination);
   return isAboutUpstream(finding, name) ? open(destination) : ["Tap", to(["services", name, "tap"], { start: true })];
 }
@@ -225,7 +224,7 @@ export function problemsOf(name, findings, evidence, resolver) {
   const problems = [...alike.values()].map(([it, ...more]) => ({
     tone: severe.some((each) => each.isFound(it)) ? "bad" : it.tone,
     title: it.title,
-    cause: `${it.Subject.replace(" => ", " → ")}${more.length ? ` and ${number(more.length)} more` : ""}: ${it.Cause}`,
+    cause: `${endsOf(it).join(" → ")}${more.length ? ` and ${number(more.length)} more` : ""}: ${it.Cause}`,
     fix: it.Fix,
     link: nextStep(it, name),
   }));
