@@ -67,7 +67,7 @@ from .options import (
     within_memory,
 )
 from .rpc_port import RAFT, RPCPort
-from .secondary_parts import secondary_parts
+from .secondary_parts import SecondaryParts, secondary_parts
 
 if TYPE_CHECKING:
     from lictor.registry.server.ca.authority import CAManager
@@ -92,19 +92,8 @@ def assemble_server(
     async def submit(command: AnyCommand, origin: Origin = SERVER) -> object:
         return await server.write(command, origin)  # leader routines use the one write path too
 
-    machine = FSM(runtime.caches, narrow_wildcards=config.api_compatibility == "1.22")
-    tuning = tune(within_memory(raft_config(config, node_id), runtime.memory_limit()))
-    transport = PeerTransport(
-        port.runtime, greeter=port.handshake(RAFT), address=tuning.address, arrivals=port.arrivals
-    )
-    raft = Node(
-        config=tuning,
-        runtime=runtime,
-        storage=storage,
-        machine=machine,
-        registry=port.metrics,
-        transport=transport,
-    )
+    replica, transport = _replica(config, runtime, storage, port, membership, node_id, tune)
+    raft, machine = replica.node, replica.machine
     member = Member(
         node_id=node_id,
         name=config.node_name,
@@ -113,15 +102,6 @@ def assemble_server(
         server_port=config.listeners.rpc.port,
         version=config.version,
     )
-    address = Listen(member.address, member.server_port).text
-    replica = Replica(
-        node=raft,
-        machine=machine,
-        runtime=runtime,
-        address=address,
-        older_servers=membership.older_servers,
-    )
-    replica.quota.configure(quota_settings(config))
     timings, hold = config.timings, config.performance.rpc_hold_timeout
     directory = Path(config.data_dir) if config.data_dir and not config.dev else None
     settings = acl_settings(config)
@@ -161,23 +141,7 @@ def assemble_server(
             config, runtime, machine, submit, port.metrics, primary=primary, survey=survey
         )
     if config.acl.enabled:
-        lifecycle = TokenLifecycle(
-            machine,
-            runtime,
-            submit,
-            datacenter=config.datacenter,
-            web=RealHTTPClient(),
-            log_time=replica.next_log_time,
-            management="" if replicates_tokens(config) else config.acl.tokens.initial_management,
-            management_description=(
-                phrases.LATER_INITIAL_TOKEN
-                if config.api_compatibility == "1.22"
-                else phrases.INITIAL_TOKEN
-            ),
-            directory=directory,
-            is_primary=not replicates_tokens(config),
-            primary_datacenter=config.primary_datacenter,
-        )
+        lifecycle = _token_lifecycle(config, runtime, replica, submit, directory)
 
     def current_primary() -> Primary | None:
         return None if leader.replicator is None else leader.replicator.primary
@@ -237,6 +201,111 @@ def assemble_server(
         to_primary=to_primary,
     )
 
+    _serve_federation(
+        config,
+        runtime,
+        server,
+        replica,
+        port=port,
+        membership=membership,
+        datacenters=datacenters,
+        authority=authority,
+        parts_for=parts_for,
+    )
+    server.operations.register(AuditEndpoint(leader.history))
+    _serve_mesh(config, runtime, server, replica, survey)
+    server.operations.register(InvitationEndpoint(server, runtime, membership))
+    formats = FormatEndpoint(replica, snapshots, runtime.clock, membership)
+    leader.add_routine(formats)
+    server.operations.register(formats)
+    server.operations.register(QuotaEndpoint(replica.quota))
+    server.operations.register(
+        RotationEndpoint(
+            replica,
+            rotator,
+            hosts,
+            primary=current_primary,
+            has_gossip_key=port.keyring is not None,
+        )
+    )
+    server.operations.register(TokenEndpoint(lifecycle))
+    ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
+    port.multiplexer.open(raft=transport.accept)  # RPC connections wait
+    return server, transport
+
+
+def _replica(
+    config: AgentConfig,
+    runtime: Runtime,
+    storage: Storage,
+    port: RPCPort,
+    membership: MembershipView,
+    node_id: str,
+    tune: Callable[[RaftConfig], RaftConfig],
+) -> tuple[Replica, PeerTransport]:
+    """Raft and its state machine."""
+    machine = FSM(runtime.caches, narrow_wildcards=config.api_compatibility == "1.22")
+    tuning = tune(within_memory(raft_config(config, node_id), runtime.memory_limit()))
+    transport = PeerTransport(
+        port.runtime, greeter=port.handshake(RAFT), address=tuning.address, arrivals=port.arrivals
+    )
+    raft = Node(
+        config=tuning,
+        runtime=runtime,
+        storage=storage,
+        machine=machine,
+        registry=port.metrics,
+        transport=transport,
+    )
+    address = Listen(config.advertise_lan, config.listeners.rpc.port).text
+    replica = Replica(
+        node=raft,
+        machine=machine,
+        runtime=runtime,
+        address=address,
+        older_servers=membership.older_servers,
+    )
+    replica.quota.configure(quota_settings(config))
+    return replica, transport
+
+
+def _token_lifecycle(
+    config: AgentConfig, runtime: Runtime, replica: Replica, submit: Submit, directory: Path | None
+) -> TokenLifecycle:
+    return TokenLifecycle(
+        replica.machine,
+        runtime,
+        submit,
+        datacenter=config.datacenter,
+        web=RealHTTPClient(),
+        log_time=replica.next_log_time,
+        management="" if replicates_tokens(config) else config.acl.tokens.initial_management,
+        management_description=(
+            phrases.LATER_INITIAL_TOKEN
+            if config.api_compatibility == "1.22"
+            else phrases.INITIAL_TOKEN
+        ),
+        directory=directory,
+        is_primary=not replicates_tokens(config),
+        primary_datacenter=config.primary_datacenter,
+    )
+
+
+def _serve_federation(
+    config: AgentConfig,
+    runtime: Runtime,
+    server: Server,
+    replica: Replica,
+    *,
+    port: RPCPort,
+    membership: MembershipView,
+    datacenters: RemoteDatacenters,
+    authority: CAManager | None,
+    parts_for: Callable[[str], SecondaryParts],
+) -> None:
+    """The operations between datacenters, which follow a change of the primary."""
+    leader = server.leader
+
     def serve_federation() -> None:
         joiner = Joiner(
             replica,
@@ -271,11 +340,15 @@ def assemble_server(
             recorded_callers=port.recorded_callers,
         )
     )
-    server.operations.register(AuditEndpoint(leader.history))
+
+
+def _serve_mesh(
+    config: AgentConfig, runtime: Runtime, server: Server, replica: Replica, survey: Survey
+) -> None:
+    leader = server.leader
     taps = TapEndpoint(lambda: replica.machine.state, runtime.clock, leader.history)
     leader.add_routine(taps)
     server.operations.register(taps)
-    server.operations.register(InvitationEndpoint(server, runtime, membership))
     server.operations.register(
         MeshEndpoint(
             leader.proxies,
@@ -289,23 +362,6 @@ def assemble_server(
     server.operations.register(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
     )
-    formats = FormatEndpoint(replica, snapshots, runtime.clock, membership)
-    leader.add_routine(formats)
-    server.operations.register(formats)
-    server.operations.register(QuotaEndpoint(replica.quota))
-    server.operations.register(
-        RotationEndpoint(
-            replica,
-            rotator,
-            hosts,
-            primary=current_primary,
-            has_gossip_key=port.keyring is not None,
-        )
-    )
-    server.operations.register(TokenEndpoint(lifecycle))
-    ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
-    port.multiplexer.open(raft=transport.accept)  # RPC connections wait
-    return server, transport
 
 
 def _site(config: AgentConfig, primary: str) -> Site:
