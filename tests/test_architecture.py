@@ -226,6 +226,20 @@ def test_time_network_disk_and_randomness_come_from_the_runtime():
     assert wrong == []
 
 
+def test_a_module_that_promises_no_io_imports_none():
+    promise = re.compile(r'""".*\b(Pure|Sans-IO|[Nn]o I/O)\b')
+    pure = [path for path in MODULES if promise.match(path.read_text(encoding="utf-8"))]
+    assert {
+        f"{name_of(path)}: {name}"
+        for path in pure
+        for name in origins(nodes_of(path)).values()
+        if name.split(".")[0] in {"asyncio", "aiohttp", "os", "socket", "threading", "time"}
+    } == {
+        "connect/xds/sockets.py: socket",  # for its constants
+        "src/lictor/run/variables.py: os",  # for fsdecode
+    }
+
+
 def test_nothing_is_unpickled_evaluated_or_given_to_a_shell():
     assert [each for path in MODULES for each in violations(path, ALWAYS_BANNED)] == []
     assert [
