@@ -51,12 +51,8 @@ class UserMessage(msgspec.Struct, frozen=True):
 StreamMessage: TypeAlias = PushPull | Ping | Ack | ErrorReply | UserMessage
 
 
-def encode_stream(message: StreamMessage) -> bytes:
+def encode_steps(message: StreamMessage) -> Steps[bytes]:
     """``message`` as it goes into a stream, before any envelope."""
-    return finish(_encode_steps(message))
-
-
-def _encode_steps(message: StreamMessage) -> Steps[bytes]:
     if isinstance(message, PushPull):
         header = PushPullHeader(
             nodes=len(message.states),
@@ -81,7 +77,7 @@ def seal_stream(codec: PacketCodec, message: StreamMessage) -> bytes:
 
 def seal_steps(codec: PacketCodec, message: StreamMessage) -> Steps[bytes]:
     """:func:`seal_stream` in steps."""
-    content = yield from _encode_steps(message)
+    content = yield from encode_steps(message)
     if codec.compress:
         content = compressed(content)
     if codec.keyring is not None and codec.verify_outgoing:

@@ -48,6 +48,7 @@ from lictor.registry.rpc import limits
 from lictor.registry.rpc import protocol as rpc
 from lictor.registry.rpc import versions as rpc_versions
 from lictor.registry.rpc.connection import MAX_CALLS
+from lictor.runtime.work_queue import finish
 
 MAX_WAIT = 0.25
 MAX_RATIO = 15
@@ -167,14 +168,14 @@ def regex_queries(number: int, sink: int) -> list[bytes]:
 
 
 def user_state(state: dict) -> bytes:
-    return streams.encode_stream(PushPull((), b"\x02" + msgpack.packb(state)))
+    return finish(streams.encode_steps(PushPull((), b"\x02" + msgpack.packb(state))))
 
 
 def members(number: int, sink: int) -> bytes:
     incarnation = next(_numbers)
     meta = serf_messages.encode_tags({str(n): "" for n in range(100)} | {"v": str(incarnation)})
     states = [MemberState(f"m{n}", PACKED, sink, meta, incarnation, 0, VSN) for n in range(number)]
-    return streams.encode_stream(PushPull(states, join=True))
+    return finish(streams.encode_steps(PushPull(states, join=True)))
 
 
 def checks(number: int) -> bytes:

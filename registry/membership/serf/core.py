@@ -44,7 +44,7 @@ from lictor.registry.membership.swim.core import (
 from lictor.registry.membership.swim.member_state import MAX_META, MAX_NAME
 from lictor.registry.membership.swim.peers import Peer
 from lictor.registry.membership.timers import Timers
-from lictor.runtime.work_queue import Steps, finish
+from lictor.runtime.work_queue import Steps
 
 from .event_buffer import RecentEntries
 from .keyring_queries import answer_internal, has_changed_keys
@@ -257,12 +257,11 @@ class Serf:
         self._now = now
         return self.swim.local_state(join=join)
 
-    def merge_view(self, remote: PushPull, *, now: float) -> None:
-        """Merge the peer's half; raises ProtocolMismatch, before any change, if incompatible."""
-        finish(self.merge_steps(remote, now=lambda: now))
-
     def merge_steps(self, remote: PushPull, *, now: Callable[[], float]) -> Steps[None]:
-        """:meth:`merge_view` in steps, between which anything may happen. ``now`` is the clock."""
+        """Merge the peer's half in steps, between which anything may happen. ``now`` is the clock.
+
+        Raises ProtocolMismatch, before any change, if the peer is incompatible.
+        """
         self._now = now()
         yield from self.swim.merge(remote, now=now)
 

@@ -13,6 +13,7 @@ from lictor.registry.membership.events import Event, MemberChange, MemberEvent
 from lictor.registry.membership.messages import PushPull
 from lictor.registry.membership.packets import PacketCodec
 from lictor.registry.membership.serf.core import Serf
+from lictor.runtime.work_queue import finish
 
 CODEC = PacketCodec(nonce=lambda: b"", compress=False)
 
@@ -86,11 +87,14 @@ class SimulatedPool:
         self.settle(node)
         return node
 
+    def merge(self, node, view):
+        finish(node.serf.merge_steps(view, now=lambda: self.now))
+
     def know_each_other(self) -> None:
         """All members know each other, and no broadcast is queued."""
         states = [node.serf.swim.own.snapshot() for node in self.nodes.values()]
         for node in self.nodes.values():
-            node.serf.merge_view(PushPull(states), now=self.now)
+            self.merge(node, PushPull(states))
             queue = node.serf.swim.outbox.queue
             queue._order.clear()
             queue._named.clear()
@@ -186,7 +190,7 @@ class SimulatedPool:
         if not self._can_reach(node, other):
             return
         theirs = other.serf.local_view(join=join, now=self.now)
-        other.serf.merge_view(node.serf.local_view(join=join, now=self.now), now=self.now)
-        node.serf.merge_view(theirs, now=self.now)
+        self.merge(other, node.serf.local_view(join=join, now=self.now))
+        self.merge(node, theirs)
         self.settle(other)
         self.settle(node)

@@ -27,7 +27,8 @@ from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.packets import MAX_PACKET, compound
 from lictor.registry.membership.pool import Pool
 from lictor.registry.membership.serf.members import MAX_INTENTS
-from lictor.registry.membership.streams import MAX_STREAM, encode_stream
+from lictor.registry.membership.streams import MAX_STREAM, encode_steps
+from lictor.runtime.work_queue import finish
 
 from .mutations import KEY, hostile_datagram, hostile_stream, inside, recorded, sealed
 
@@ -271,7 +272,7 @@ async def test_decompression_bombs_use_bounded_memory(victim):
 async def test_an_endless_stream_is_closed(victim):
     protocol, sink = victim.pool._driver._accept(), Sink()
     protocol.connection_made(sink)
-    whole = encode_stream(PushPull((), b"\0" * 1_000_000))
+    whole = finish(encode_steps(PushPull((), b"\0" * 1_000_000)))
     fed = 0
     while not protocol.finished.is_set() and fed < 2 * MAX_STREAM:
         protocol.data_received(whole[:20] + b"\xc0" * 1_000_000 if not fed else b"\xc0" * 1_000_000)
@@ -291,7 +292,7 @@ async def test_an_unread_response_is_released(victim):
 
     protocol, sink = victim.pool._driver._accept(), Stuck()
     protocol.connection_made(sink)
-    protocol.data_received(encode_stream(PushPull((), b"")))
+    protocol.data_received(finish(encode_steps(PushPull((), b""))))
     await victim.clock.sleep(CONFIG.stream_timeout / 2)
     assert sink.written
     assert not sink.closed

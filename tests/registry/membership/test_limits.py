@@ -21,7 +21,7 @@ from lictor.registry.membership.serf.messages import (
     decode_state,
 )
 from lictor.registry.membership.serf.queries import MAX_TAG_FILTERS, encode_filters, is_for
-from lictor.registry.membership.streams import StreamReader, encode_stream
+from lictor.registry.membership.streams import StreamReader, encode_steps
 from lictor.registry.membership.swim.core import MAX_MESSAGE
 from lictor.registry.membership.timers import MAX_FIRED_PER_RUN, Timers
 from lictor.runtime.work_queue import finish
@@ -90,7 +90,7 @@ def test_a_stream_with_an_oversized_value_is_refused(stream):
 
 @pytest.mark.parametrize("envelope", [bytes, compressed])
 def test_a_large_push_pull_is_read_in_steps(envelope):
-    content = encode_stream(view(2000))
+    content = finish(encode_steps(view(2000)))
     steps = StreamReader(CODEC, accepted=True).feed_steps(envelope(content))
     for _ in range(len(content) // wire.CHUNK - 1):
         next(steps)

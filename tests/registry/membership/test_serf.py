@@ -192,7 +192,7 @@ def test_a_join_after_thousands_left_gets_the_remaining_state():
     state = msgspec.structs.replace(view, status_ltimes=times, left_members=gone)
     pool.add("late")
     push_pull = PushPull((), serf_messages.encode(state), join=True)
-    pool["late"].serf.merge_view(push_pull, now=pool.now)
+    pool.merge(pool["late"], push_pull)
     pool.settle(pool["late"])
     assert user_events(pool["late"]) == ["deploy"]
 
