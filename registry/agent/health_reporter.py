@@ -53,7 +53,7 @@ MAX_FOREIGN_AGENTS: Final = 4
 
 
 def dns_health(authorizer: Authorizer) -> AgentHealth:
-    """What DNS finds with a token that has these rights."""
+    """What DNS finds with a token that has this authorizer."""
     rules: list[ReadRule] = []
     for resource in ("service", "node"):
         if not authorizer.allows_any(resource, "read"):
@@ -174,20 +174,22 @@ class HealthReporter:
                 reported = self._summary()
 
     async def check_tokens(self) -> None:
-        """Read the rights of the agent's tokens. Raises RegistryError if no server answers."""
+        """Read the permissions of the agent's tokens. Raises RegistryError if no server answers."""
         if self._tokens is None:
             return
         self._tokens.reread()
-        rights = await self._authorizer(self._tokens.agent) or await self._recover(self._tokens)
-        self._is_denied = rights is None or not rights.allows("node", self._sync.node.name, "write")
+        authorizer = await self._authorizer(self._tokens.agent) or await self._recover(self._tokens)
+        self._is_denied = authorizer is None or not authorizer.allows(
+            "node", self._sync.node.name, "write"
+        )
         if not self._serves_dns:
             return
         if self._tokens.dns != self._tokens.agent:
-            rights = await self._authorizer(self._tokens.dns)
-        if rights is None:
+            authorizer = await self._authorizer(self._tokens.dns)
+        if authorizer is None:
             self._dns = AgentHealth(dns_fault="its DNS token is unknown, deleted or expired")
             return
-        self._dns = dns_health(rights)
+        self._dns = dns_health(authorizer)
         if self._dns.dns_fault and not self._tokens.dns:
             cause = "it has no DNS token, and the anonymous token may not read the catalog"
             self._dns = AgentHealth(dns_fault=cause)
@@ -206,11 +208,11 @@ class HealthReporter:
     async def _recover(self, tokens: AgentTokens) -> Authorizer | None:
         """Replace an agent token that an earlier release persisted, and that no longer exists."""
         configured = tokens.unordered_agent
-        rights = await self._authorizer(configured) if configured else None
-        if rights is not None and configured == tokens.unordered_agent:
+        authorizer = await self._authorizer(configured) if configured else None
+        if authorizer is not None and configured == tokens.unordered_agent:
             log.warning("persisted agent token no longer exists; using acl.tokens.agent")
             await tokens.change("agent", configured)
-        return rights
+        return authorizer
 
     async def _authorizer(self, secret: str) -> Authorizer | None:
         """That of a token; ``None`` if it does not exist."""

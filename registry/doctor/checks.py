@@ -201,8 +201,10 @@ def count_findings(facts: Facts) -> Counter[Series]:
 def _require_permissions(facts: Facts, resources: Iterable[Resource]) -> None:
     """This depends on the rules alone, so it does not tell whether anything is hidden."""
     if lacking := [each for each in resources if not facts.authorizer.allows_all(each, "", "read")]:
-        rights = ", ".join(f"{each}:read" for each in lacking)
-        raise Skipped(f"checked only as far as the token may read: it lacks {rights} on everything")
+        permissions = ", ".join(f"{each}:read" for each in lacking)
+        raise Skipped(
+            f"checked only as far as the token may read: it lacks {permissions} on everything"
+        )
 
 
 def _run(

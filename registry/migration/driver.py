@@ -25,7 +25,7 @@ from .replication.replicator import Replicator
 
 log = structlog.get_logger("migration")
 
-Duty: TypeAlias = Callable[[], Awaitable[object]]
+Routine: TypeAlias = Callable[[], Awaitable[object]]
 
 MAX_RETRY_DELAY: Final = 2.0
 
@@ -55,18 +55,18 @@ class Leadership:
         context.problems.clear()
         context.synced_at.clear()
 
-    def duties(self, phase: Phase) -> dict[str, Duty]:
-        """What runs in ``phase``. A duty that the next phase has too is not interrupted."""
-        duties: dict[str, Duty] = {}
+    def routines(self, phase: Phase) -> dict[str, Routine]:
+        """What runs in ``phase``. A routine that the next phase has too is not interrupted."""
+        routines: dict[str, Routine] = {}
         if phase in ACTIVE:
-            duties |= {name: part.run for name, part in self.parts.items()}
+            routines |= {name: part.run for name, part in self.parts.items()}
         if phase in {"mirroring", "finishing", "finished"}:
-            duties["cutover"] = self.cutover.run
+            routines["cutover"] = self.cutover.run
         if phase == "starting":
-            duties["start"] = self._complete_start
+            routines["start"] = self._complete_start
         if phase == "aborting":
-            duties["abort"] = self._complete_abort
-        return duties
+            routines["abort"] = self._complete_abort
+        return routines
 
     async def _complete_start(self) -> None:
         for part in self.parts.values():
@@ -87,7 +87,7 @@ class Driver:
         self.leadership: Leadership | None = None
         """``None`` on a follower."""
         self.forwarder = Forwarder(context, self)
-        self._duties: dict[str, asyncio.Task[None]] = {}
+        self._routines: dict[str, asyncio.Task[None]] = {}
         self._tasks = TaskSet()
 
     def update(self) -> None:
@@ -100,13 +100,15 @@ class Driver:
             self.leadership = None
         elif self.leadership is None:
             self.leadership = Leadership(self)
-        wanted = self.leadership.duties(migration.phase) if self.leadership else {}
-        for name in [name for name in self._duties if name not in wanted]:
-            self._duties.pop(name).cancel()
+        wanted = self.leadership.routines(migration.phase) if self.leadership else {}
+        for name in [name for name in self._routines if name not in wanted]:
+            self._routines.pop(name).cancel()
             self.context.report(name)
-        for name, duty in wanted.items():
-            if name not in self._duties:
-                self._duties[name] = self._tasks.start(self._run(name, duty), f"migration {name}")
+        for name, routine in wanted.items():
+            if name not in self._routines:
+                self._routines[name] = self._tasks.start(
+                    self._run(name, routine), f"migration {name}"
+                )
 
     async def close(self) -> None:
         """Stop all parts."""
@@ -133,16 +135,16 @@ class Driver:
         require_phase(self.context.state, self.context.id, *ACTIVE)
         return self.leadership
 
-    async def _run(self, name: str, duty: Duty) -> None:
-        """Repeat ``duty`` until it returns. Revocations need it, so a defect is retried too."""
+    async def _run(self, name: str, routine: Routine) -> None:
+        """Repeat ``routine`` until it returns. Revocations need it, so a defect is retried too."""
         backoff = Backoff(0.1, MAX_RETRY_DELAY)
         while True:
             try:
-                await duty()
+                await routine()
             except (RegistryError, RaftError) as error:
                 self.context.report(name, str(error))
             except Exception as error:
-                log.exception("migration duty failed", duty=name)
+                log.exception("migration routine failed", routine=name)
                 self.context.report(name, f"internal error: {type(error).__name__}")
             else:
                 return

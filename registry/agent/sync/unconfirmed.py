@@ -21,25 +21,27 @@ class UnconfirmedInstances:
         self._local = local
         self._sync = sync
         self._now = now
-        self._rights: dict[str, Authorizer | None] = {}
+        self._authorizers: dict[str, Authorizer | None] = {}
         """By token, the one that was read longest ago first; ``None`` if it does not exist."""
         self._since: dict[str, float] = {}
 
-    async def check(self, rights_of: Callable[[str], Awaitable[Authorizer | None]]) -> None:
-        """Read the rights of the next tokens; raises as ``rights_of`` does."""
+    async def check(self, authorizer_of: Callable[[str], Awaitable[Authorizer | None]]) -> None:
+        """Read the authorizers of the next tokens; raises as ``authorizer_of`` does."""
         used = dict.fromkeys(
             token
             for check in self._local.checks.values()
             if check.record.service_id
             for token in self._sync.tokens_of(check)
         )
-        self._rights = {token: rights for token, rights in self._rights.items() if token in used}
-        new = [token for token in used if token not in self._rights]
-        share = max(TOKENS_PER_ROUND // 2, TOKENS_PER_ROUND - len(self._rights))
-        for token in [*new[:share], *self._rights][:TOKENS_PER_ROUND]:
-            rights = await rights_of(token)
-            self._rights.pop(token, None)
-            self._rights[token] = rights
+        self._authorizers = {
+            token: authorizer for token, authorizer in self._authorizers.items() if token in used
+        }
+        new = [token for token in used if token not in self._authorizers]
+        share = max(TOKENS_PER_ROUND // 2, TOKENS_PER_ROUND - len(self._authorizers))
+        for token in [*new[:share], *self._authorizers][:TOKENS_PER_ROUND]:
+            authorizer = await authorizer_of(token)
+            self._authorizers.pop(token, None)
+            self._authorizers[token] = authorizer
         found = filter(self._is_unconfirmed, self._local.services)
         self._since = {id_: self._since.get(id_, self._now()) for id_ in found}
 
@@ -60,7 +62,7 @@ class UnconfirmedInstances:
         )
 
     def _denies(self, token: str, service: str) -> bool:
-        if token not in self._rights:
+        if token not in self._authorizers:
             return False
-        rights = self._rights[token]
-        return rights is None or not rights.allows("service", service, "write")
+        authorizer = self._authorizers[token]
+        return authorizer is None or not authorizer.allows("service", service, "write")

@@ -131,7 +131,7 @@ class _Attempt:
             except RegistryError as error:
                 await self._give_up(str(error))
             except Exception as error:  # a retry would hold writes again and again
-                log.exception("migration duty failed", duty="cutover")
+                log.exception("migration routine failed", routine="cutover")
                 await self._give_up(f"internal error: {type(error).__name__}")
 
     async def _prepare(self) -> None:

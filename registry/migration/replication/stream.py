@@ -155,15 +155,15 @@ class Stream:
         accepted = migration.accepted, migration.known_losses
         if accepted != self._accepted:  # what the source remembers no longer holds
             self._source, self._accepted = self._new_source(self._context), accepted
-        rights = await self._rights()
+        version = await self._token_version()
 
         async def urgent(rows: Sequence[Row]) -> None:
             if rows:
-                await self._require_rights(rights)
+                await self._require_same_token(version)
                 await self._write(rows)
 
         copy = await self._source.read(urgent)
-        await self._require_rights(rights)
+        await self._require_same_token(version)
         self._copy = copy
         if rows := await computed(self._context, partial(changed_rows, copy)):
             await self._write(rows)
@@ -172,7 +172,7 @@ class Stream:
         )
         self.loss_lines = await aside(self._context, partial(problem_lines, self.losses))
 
-    async def _rights(self) -> object:
+    async def _token_version(self) -> object:
         context = self._context
         if not context.config.acl.enabled:
             return None
@@ -184,8 +184,8 @@ class Stream:
                 await self._write(rows)
             raise
 
-    async def _require_rights(self, before: object) -> None:
-        if await self._rights() != before:  # I1
+    async def _require_same_token(self, before: object) -> None:
+        if await self._token_version() != before:  # I1
             raise Unavailable("the token for Consul was changed during a read")
 
     async def _watch(self, target: str) -> None:

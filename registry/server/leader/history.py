@@ -78,7 +78,7 @@ class HistoryRoutine:
         """Record ``requests``. ``left_out`` counts those that the agent could not queue.
 
         ``sender`` is the accessor of the agent's token; ``None`` if the agent is not verified.
-        The result is false if its ration did not suffice for all of them.
+        The result is false if its rate limit did not suffice for all of them.
 
         Raises:
             RegistryError: they may not be recorded; the agent sends them again.
@@ -104,20 +104,20 @@ class HistoryRoutine:
         return len(events) == len(requests)
 
     def _admits(self, request: AuditedRequest, sender: str | None) -> bool:
-        """Take one record from the ration of the sender, or else of the request's own token."""
+        """Take one record from the bucket of the sender, or else of the request's own token."""
         if not (request.denied or self._acls_enabled):
             return True
         now, node = self._clock.now(), request.node.lower()
         if sender is None:
             key, limit = (self._accessor(request.secret), "", request.denied), UNVERIFIED
-        else:  # agents may share a token, but a name that is made up gets no ration of its own
+        else:  # agents may share a token, but a name that is made up gets no bucket of its own
             key = (sender, node if node in self._machine.state.nodes.rows else "", request.denied)
             limit = DENIALS if request.denied else CHANGES
-        ration = self._sender_buckets.setdefault(key, TokenBucket(limit, now=now))
+        bucket = self._sender_buckets.setdefault(key, TokenBucket(limit, now=now))
         self._sender_buckets.move_to_end(key)
         size = sum(min(len(name), MAX_TEXT) for name in within_report_limit(request.objects))
         return all(  # a long record counts as several
-            ration.take(now=now) and (not request.denied or self._denials.take(now=now))
+            bucket.take(now=now) and (not request.denied or self._denials.take(now=now))
             for _ in range(1 + size // (2 * MAX_TEXT))
         )
 

@@ -43,7 +43,7 @@ class LeaderRoutine:
 
     def _log_failure(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
-            log.error("leader routine failed", duty=self._name, error=repr(error))
+            log.error("leader routine failed", routine=self._name, error=repr(error))
 
 
 class StateRoutine(ABC):

@@ -180,8 +180,8 @@ class PromotionEndpoint:
         except RegistryError as error:  # without a leader there, its replicated policies decide
             state = self._replica.machine.state
             settings = ACLSettings(self._view.name, "deny")
-            rights = resolve(View(state), sender.secret, settings).authorizer
-            if "acl" not in state.cursors.rows or not rights.allows("acl", "", "write"):
+            authorizer = resolve(View(state), sender.secret, settings).authorizer
+            if "acl" not in state.cursors.rows or not authorizer.allows("acl", "", "write"):
                 raise PermissionDenied(
                     f"{phrases.PERMISSION_DENIED}: {self._view.name} still runs, "
                     f"and has not accepted the token: {error}"

@@ -35,7 +35,7 @@ MAX_MESSAGE: Final = 120
 MAX_DETAIL: Final = 240
 
 SHOWN_FIELDS: Final = (
-    "service", "check", "server", "member", "stream", "duty", "loop", "path", "watch", "reason",
+    "service", "check", "server", "member", "stream", "routine", "loop", "path", "watch", "reason",
     "error", "fix",
 )  # fmt: skip
 """The fields that are kept. Others may hold a handler's output, a traceback or a session's ID."""

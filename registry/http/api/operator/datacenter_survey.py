@@ -34,7 +34,7 @@ async def survey(
 ) -> dict[str, Datacenter]:
     """The datacenters by name. Raises ``RegistryError`` if no server lists them.
 
-    ``remote_authorizer`` has the caller's rights in the other datacenters, if they differ.
+    ``remote_authorizer`` has the caller's permissions in the other datacenters, if they differ.
     """
     own = context.config.datacenter
     names = sorted({own, *(area.datacenter for area in await context.server.areas())})
@@ -55,8 +55,8 @@ async def instances_of(context: ServerContext, name: str) -> Sequence[CheckServi
     if there is None:
         return Unknown(phrases.NO_PATH)
     if context.tokens is not None:
-        rights = await _in_time(context, there.read(ReadRights()))
-        if isinstance(rights, RegistryError) or not reads_catalog(rights.value.authorizer):
+        access = await _in_time(context, there.read(ReadRights()))
+        if isinstance(access, RegistryError) or not reads_catalog(access.value.authorizer):
             return Unknown(f"the token cannot read all services and nodes in {name}")
     answer = await _in_time(context, there.read(DumpServices()))
     if isinstance(answer, RegistryError):
@@ -78,7 +78,7 @@ async def _visit(context: ServerContext, name: str, authorizer: Authorizer) -> D
         _in_time(context, _has_gateway(there)),
         _in_time(context, anybody.read(ReadRights())),
     )
-    roots, acls, status, has_gateway, rights = answers
+    roots, acls, status, has_gateway, access = answers
     if isinstance(acls, RegistryError):
         has_failed = acls.code is ErrorCode.DATACENTER_UNREACHABLE
         return _silent(name, "failed" if has_failed else "unreachable", str(acls))
@@ -95,7 +95,7 @@ async def _visit(context: ServerContext, name: str, authorizer: Authorizer) -> D
         streams=fact(status),
         roots=fact(roots) if isinstance(roots, RegistryError) else roots.value,
         has_gateway=fact(has_gateway),
-        default_policy=fact(rights) if isinstance(rights, RegistryError) else rights.value.default,
+        default_policy=fact(access) if isinstance(access, RegistryError) else access.value.default,
     )
     if isinstance(status, FederationStatus):
         return replace(found, primary=status.primary_datacenter, streams=status.streams)
