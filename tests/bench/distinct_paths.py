@@ -41,7 +41,6 @@ def main() -> None:
             )
     table = pages.table(rows)
     print(table)
-    pages.record("distinct-paths", table)
     is_flat = sizes[1] - sizes[0] < MAX_GROWTH
     results.goal("growth with distinct paths", f"< {MAX_GROWTH / 1e6:g} MB", is_met=is_flat)
 

@@ -130,7 +130,6 @@ def main() -> None:
     rows = [[cpu, f"{seconds * 1000:.0f} ms"], [memory, f"{size / 1e6:.1f} MB"]]
     table = pages.table([[f"{len(names):,} services", "result"], *rows])
     print(table)
-    pages.record("service-figures", table)
     results.goal(cpu, f"< {MAX_SECONDS * 1000:g} ms", is_met=seconds < MAX_SECONDS)
     results.goal(memory, f"< {MAX_BYTES / 1e6:g} MB", is_met=size < MAX_BYTES)
 
