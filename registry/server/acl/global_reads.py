@@ -80,8 +80,8 @@ class GlobalTokenReads:
     ) -> tuple[Answer, list[Callable[[float], Awaitable[Answer]]]]:
         """The list, and the blocking reads that return when a part of it changes."""
         replica, question = self._replica, asked.question
-        question = WithToken(ReadRights(), asked.secret, asked.manner)
-        reader: Authorizer = (await replica.evaluator.read(question)).value.authorizer
+        permissions = WithToken(ReadRights(), asked.secret, asked.manner)
+        reader: Authorizer = (await replica.evaluator.read(permissions)).value.authorizer
         caller = stored_token(replica.machine.state, asked.secret)
         there = None
         reads: list[Callable[[float], Awaitable[Answer]]] = []
