@@ -48,7 +48,7 @@ def _phases_by_command(monkeypatch):
 
     declared = replace(COMMANDS[SetMigrationPhase], apply=set_phase)
     monkeypatch.setitem(COMMANDS, SetMigrationPhase, declared)
-    monkeypatch.setattr(Leadership, "duties", lambda *_: {})
+    monkeypatch.setattr(Leadership, "routines", lambda *_: {})
 
 
 class Traffic:

@@ -159,7 +159,7 @@ async def test_a_restored_snapshot_is_as_stale_as_it_is_old(cluster, world):
 @beside_consul(1)
 async def test_a_round_that_never_ends_counts_as_a_failure(cluster):
     await begin(cluster)
-    cluster.agents["s0"].migration.driver._duties["replication"].cancel()
+    cluster.agents["s0"].migration.driver._routines["replication"].cancel()
     await asyncio.sleep(120)
     await eventually(lambda: records(cluster)[0].closed)
 
