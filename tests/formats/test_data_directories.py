@@ -43,7 +43,7 @@ def without_added_policy(found, released):
     return [row for row in found if not isinstance(row, dict) or row.get("Name") != READ_ONLY.name]
 
 
-def assert_has_every_row(server, version):
+def assert_has_every_row(server, version, *, is_restored=False):
     released = without_agents(expected(version, "tables"))
     found = without_agents(tables(send(server, "GET", "/v1/snapshot").body))
     found["acl-policies"] = without_added_policy(found["acl-policies"], released["acl-policies"])
@@ -52,8 +52,9 @@ def assert_has_every_row(server, version):
     found["virtual-addresses"] = [
         it for it in found["virtual-addresses"] if it["Service"] in had_one
     ]
-    if not released.get("cluster-format"):  # and it records the format, if none is held
-        found["cluster-format"] = []
+    # it records the format if none is held, and a restore keeps the cluster's own record
+    if is_restored or not released.get("cluster-format"):
+        found["cluster-format"] = released["cluster-format"] = []
     assert list(differences(released, found)) == []
 
 
@@ -119,4 +120,4 @@ def test_a_new_server_restores_the_snapshot_archive(version, tmp_path):
         first = send(server, "PUT", "/v1/acl/bootstrap", token="").json()["SecretID"]
         archive = (FIXTURES / version / "archive.snap").read_bytes()
         send(server, "PUT", "/v1/snapshot", archive, token=first)
-        assert_has_every_row(server, version)
+        assert_has_every_row(server, version, is_restored=True)
