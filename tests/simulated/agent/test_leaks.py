@@ -19,6 +19,7 @@ IDLE = 400.0
 """Seconds in which the caches forget what is not used."""
 
 BOUNDED = {
+    "Answer.value": "the number of answers, which counts under their other attributes",
     "AnswerCache._recent": "a fixed number of hashes",
     "AuditLog._lines": "history.audit_max_bytes",
     "AuditLog._older": "history.audit_max_bytes",
