@@ -32,7 +32,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     """Recent calls between services do not all fail."""
     explained = {it.service for it in known(facts.traffic).protocols if it.problem == "mismatch"}
     failing = [
-        (f"{edge.source} => {edge.destination}", f"{edge.failures} of {_recent(edge)} failed")
+        (f"{edge.source} => {edge.destination}", edge)
         for edge in metered(known(facts.traffic).edges)
         if edge.failures >= max(MIN_REQUESTS, NEARLY_ALL * (edge.requests - edge.denied))
         and edge.destination not in explained
@@ -41,9 +41,21 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     causes: dict[str, Finding] = {}
     with suppress(Skipped):  # its own check says so
         causes.update((it.subject, it) for it in (missing_upstreams(facts) if failing else ()))
-    for subject, count in sorted(failing, key=lambda it: it[0] not in causes):
+    denied = {
+        it.source: it for it in metered(known(facts.traffic).edges) if it.denied >= MIN_REQUESTS
+    }
+    for subject, edge in sorted(failing, key=lambda it: it[0] not in causes):
+        count = f"{edge.failures} of {_recent(edge)} failed"
         if found := causes.get(subject):
             yield error(subject, f"{found.cause}; {count}", found.fix)
+        elif onward := denied.get(edge.destination):
+            caller, callee = onward.source, onward.destination
+            yield error(
+                subject,
+                f"{count}, and intentions denied {onward.denied} calls from {caller} to {callee}",
+                f"If {caller} needs {callee}, `lictor intention explain {caller} {callee}` names "
+                "the rule to change. Otherwise tap the calls, and read the application's logs.",
+            )
         else:
             yield error(
                 subject,

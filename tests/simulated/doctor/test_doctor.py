@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from support import doctor_faults
 from support.polling import eventually
-from support.proxy_reports import sent
+from support.proxy_reports import received, sent
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
@@ -187,6 +187,16 @@ async def test_failing_calls_begin_with_the_upstream_that_has_no_instance(cluste
     assert (first["Subject"], second["Subject"]) == ("web => store", "front => web")
     assert "store has no instance" in first["Cause"]
     assert first["Fix"].startswith("Start store")
+
+
+@simulated(1, **SAFE)
+async def test_failing_calls_name_a_denied_call_of_their_destination(cluster):
+    await intend(cluster, "web", "store", "deny")
+    await put(cluster, "lictor/proxies", sent("front", "web", 20, Failures=20))
+    await put(cluster, "lictor/proxies", received("web", "store", 20, Denied=20))
+    (found,) = await finds(cluster, "traffic-failing")
+    assert found["Subject"] == "front => web"
+    assert "intention explain web store" in found["Fix"]
 
 
 @simulated(1, **SAFE, default_intention_policy="deny")
