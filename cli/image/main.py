@@ -52,7 +52,9 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
     is_ours = program in NAMES
     is_agent = is_ours and arguments[:1] == ["agent"]
     writes_files = called == "consul" and not FILE_COMMANDS.isdisjoint(arguments[:1])
-    keeps_user = writes_files or not folders.replaces_consul
+    # The key of a certificate is for an agent, which could not read it if it were root's.
+    makes_key = writes_files and arguments[:2] == ["tls", "cert"] and users.can_switch()
+    keeps_user = (writes_files and not makes_key) or not folders.replaces_consul
     switches = not keeps_user and users.choose_user(users.current_user(), env, ()) is not None
     if switches:
         users.require_right_to_switch()
@@ -80,7 +82,7 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
     users.hand_over_streams(user)
     if env.get("HOME") == "/root":
         env["HOME"] = str(folders.home)
-    return [*users.switch_command(user, env, is_script=not is_ours), *command]
+    return [*users.switch_command(user, env, is_script=makes_key or not is_ours), *command]
 
 
 def _agent_as_current_user(command: list[str], folders: Folders, data: Path | None) -> list[str]:

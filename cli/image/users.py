@@ -70,9 +70,14 @@ def file_access(kind: str) -> list[str]:
     return [name for name, number in _FILE_ACCESS.items() if held >> number & 1]
 
 
+def can_switch() -> bool:
+    """Whether this process has the capabilities to drop root."""
+    return _capabilities("CapEff") & _SET_IDS == _SET_IDS
+
+
 def require_right_to_switch() -> None:
     """Raise Failure if the container lacks the capabilities to drop root."""
-    if _capabilities("CapEff") & _SET_IDS != _SET_IDS:
+    if not can_switch():
         raise Failure(
             "==> This container cannot drop root without the capabilities SETUID and SETGID. "
             f"Start it with --user {LICTOR.uid}:{LICTOR.gid}, which needs no capability."

@@ -146,6 +146,9 @@ def scripts(project: Project) -> None:
     expect(project.get("agent", "catalog/datacenters") == ["shared"], "the relative path is read")
     status = project.shell("agent", "grep CapPrm: /proc/$(cat /tmp/agent.pid)/status")
     expect(int(status.split()[1], 16) == 1 << 10, f"only CAP_NET_BIND_SERVICE, not {status}")
+    project.serves("secured")
+    owner = project.shell("secured", "stat -c %u:%a /certs/consul-agent-ca-key.pem")
+    expect(owner == "0:600", f"the key of the CA stays root's, not {owner}")
 
 
 def default_image(project: Project) -> None:
