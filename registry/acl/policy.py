@@ -110,13 +110,39 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
     if rules is not None:
         return rules
     try:
-        items = items_of(text)
+        rules = _plain_rules(text) or tuple(_rules(_in_lower_case(items_of(text))))
     except MalformedHCL as error:
         raise Refused(f"Rules: {error}") from error
-    rules = tuple(_rules(_in_lower_case(items)))
     if len(text) >= MIN_CACHED_LENGTH:
         cache.put(text, rules, 2 * len(text) + RULE_BYTES * len(rules))
     return rules
+
+
+class _Level(msgspec.Struct):
+    policy: Literal["read", "write", "deny"]
+
+
+_PLAIN: Final = msgspec.json.Decoder(dict[str, dict[str, _Level]])
+
+
+def _plain_rules(text: str) -> tuple[Rule, ...]:
+    """The rules of compact JSON that has only named rules, each once; otherwise none.
+
+    Identities have this form. For a token with a thousand, HCL's parser would stall the event loop.
+    """
+    try:
+        items = _PLAIN.decode(text)
+    except (msgspec.DecodeError, UnicodeError):
+        return ()
+    if msgspec.json.encode(items) != text.encode():  # a key was repeated, or is unknown
+        return ()
+    rules = tuple(
+        Rule(resource, name, is_prefix, level.policy)
+        for kind, resource, is_prefix in _KINDS
+        if items.get(kind)
+        for name, level in items.pop(kind).items()
+    )
+    return () if items else rules
 
 
 def validate_rules(text: str) -> None:
