@@ -182,9 +182,9 @@ def test_the_command_follows_events_and_leaves_its_instances(host, server, tmp_p
         assert "lictor_sync_instances 1.0" in get(listen, "/metrics")[1]
         host.docker.put(app)
         expect("passing")
+        wait_for("the usual interval", lambda: "5s" in {it.get("Interval") for it in host.checks()})
         host.docker.emit("kill", app, signal="15")
         expect("critical")
-        assert "5s" in {each.get("Interval") for each in host.checks()}
         assert sync.stop(signal.SIGTERM) == 0
         assert len(host.checks()) == 3
     finally:
