@@ -41,11 +41,10 @@ from support.simulated_cluster import simulate
 from support.work_counts import count_visits, counted_work
 
 from bench import stalls
-from bench.stalls import TOKEN, Probe, capped_cluster, leader_and_term
+from bench.stalls import ROUNDS, TOKEN, Probe, capped_cluster, leader_and_term
 
 TIMEOUT = 300.0
-ROUNDS = 3
-TWENTY = " or ".join(f'Key matches "z{number}"' for number in range(20))
+PATTERNS = [f'Key matches "z{number}"' for number in range(20)]
 
 
 @dataclass(frozen=True)
@@ -88,7 +87,9 @@ def requests() -> Iterator[Request]:
     yield Request("/v1/kv/big/?keys&separator=key-1")
     yield Request("/v1/kv/big/?recurse&limit=10&filter=Flags==9", status=404)
     yield Request("/v1/kv/big/?recurse&filter=" + quote('Key matches "99$"'))
-    yield Request("/v1/kv/big/0/00?recurse&filter=" + quote(TWENTY), status=404)
+    for prefix, patterns in (("big/", PATTERNS[:3]), ("big/0/00", PATTERNS)):
+        path = f"/v1/kv/{prefix}?recurse&filter={quote(' or '.join(patterns))}"
+        yield Request(path, status=404, note=f"({len(patterns)})")
     yield txn(*[tree] * 64, status=413)
     yield txn(("set", "a"), *[tree] * 63, status=413)
     for at in ("leader", "follower"):

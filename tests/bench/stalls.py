@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,8 @@ MAX_COUNTED_RATIO = 40.0
 """Up to this ratio, counted work may decide instead. Beyond it, a loop in C could hide there."""
 NOISE = 0.02
 """Seconds of processor time that the smaller input counts as at least."""
+ROUNDS = 3
+"""How often a failing row is measured at most."""
 MEMORY_CAP = 3 << 30
 """Bytes of address space for each server."""
 PROBE_INTERVAL = 0.004
@@ -261,13 +264,22 @@ def measure(cluster: ProcessCluster, case: Case, token: str) -> Row:
     )
 
 
+def best_of(measured: Callable[[], Row], *, crowded: bool = False) -> Row:
+    """Measure a row, and again while it fails, up to ``ROUNDS`` times; see ``Row.best_with``."""
+    row = measured()
+    for _ in range(ROUNDS - 1):
+        if row.failures(crowded=crowded):
+            row = row.best_with(measured())
+    return row
+
+
 def run(cluster: ProcessCluster, cases: Iterable[Case], *, crowded: bool = False) -> int:
     """Measure ``cases``, print a row for each caller, and return how many rows failed."""
     rows = []
     sys.stdout.write(f"{HEADING}\n")
     for case in cases:
         for token in case.tokens:
-            rows.append(row := measure(cluster, case, token))
+            rows.append(row := best_of(partial(measure, cluster, case, token), crowded=crowded))
             print(row.line(crowded=crowded), flush=True)
     failed = sum(bool(row.failures(crowded=crowded)) for row in rows)
     sys.stdout.write(

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 import lictor.testing
-from bench.stalls import Row
+from bench.stalls import ROUNDS, Row, best_of
 from bench.worst_http import CASES, JSON_FIELDS, ROUTES, UUID, WITHOUT_BODY
 from lictor.client import AgentError, Client
 from lictor.registry.http.routing.request import LARGE_BODY, Request
@@ -72,3 +72,10 @@ def test_a_second_measurement_removes_noise_but_no_fault():
         "term changed",
         "500",
     ]
+
+
+def test_only_a_failing_row_is_measured_again_and_not_for_ever():
+    slow = replace(FINE, full=10.0)
+    assert best_of(iter([FINE]).__next__) == FINE
+    assert best_of(iter([slow, FINE]).__next__) == FINE
+    assert best_of(iter([*[slow] * ROUNDS, FINE]).__next__) == slow

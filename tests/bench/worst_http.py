@@ -741,19 +741,3 @@ def gateways(trial: Trial, size: int) -> None:
         ask(trial, f"GET /v1/catalog/gateway-services/{name}")
         speak_http(trial, changed=name)
         delete_entries(trial, f"{kind}/{name}")
-
-
-# -- large state; last, since it fills the servers ------------------------------------------------
-
-
-@case("keys: filtered recurse, get-tree, delete-tree", 300_000, tokens=(TOKEN,))
-def many_keys(trial: Trial, size: int) -> None:
-    for start in range(0, size, 64):
-        keys = (f"tree/{at}" for at in range(start, min(start + 64, size)))
-        steps = [{"KV": {"Verb": "set", "Key": key, "Value": "YQ=="}} for key in keys]
-        trial.leader.put(f"/v1/txn?token={TOKEN}", steps)
-    terms = " or ".join(f'Key matches "z{at}"' for at in range(3))
-    for expression in ('Key matches "99$"', terms):
-        ask(trial, f"GET /v1/kv/tree/?recurse&filter={quote(expression)}", expect=None)
-    for verb in ("get-tree", "delete-tree"):
-        ask(trial, "PUT /v1/txn", [{"KV": {"Verb": verb, "Key": "tree/"}}])

@@ -30,6 +30,7 @@ from support.polling import attempts
 from support.processes import Agent, free_port, lictor_command
 
 from bench.clusters import Agents
+from bench.stalls import ROUNDS
 from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import SRV, A
 from lictor.dns.codec.wire import EDNS, build_query, opt_record
@@ -54,7 +55,6 @@ MAX_WAIT = 0.25
 MAX_RATIO = 15
 NOISE = 0.05
 """Seconds of processor time below which a measurement counts as that."""
-ROUNDS = 3
 """A row that misses is measured again. The shortest times count, since noise only adds."""
 
 INSTANCES = 2000
