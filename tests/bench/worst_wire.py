@@ -55,7 +55,6 @@ MAX_WAIT = 0.25
 MAX_RATIO = 15
 NOISE = 0.05
 """Seconds of processor time below which a measurement counts as that."""
-"""A row that misses is measured again. The shortest times count, since noise only adds."""
 
 INSTANCES = 2000
 LOOPBACK = "127.0.0.1"
