@@ -89,8 +89,8 @@ class Facts(NamedTuple):
         source, copy = self.in_lictor, self.in_consul
         if self.owner is None or source is None or copy is None or copy.liveness:
             return True
-        if not source.liveness:
-            return False
+        if not source.liveness:  # an external node, unless its agent has only just joined
+            return self.lictor_agent == "alive"
         return self.lictor_agent != "alive" or MIRROR_CHECK not in copy.checks or lacks_marks(copy)
 
 

@@ -183,6 +183,29 @@ async def test_no_late_reap_ends_the_session_of_a_host_that_left_consul(leader):
 
 
 @mirrored
+async def test_a_host_that_registered_again_as_it_left_is_copied_only_after_the_prune(leader):
+    await host_in_consul(leader)
+    leader.old.members["host"] = LEFT
+    leader.old.commit(DeregisterEntity("host"))
+    leader.old.register("host", service("web"), id=ID)
+    await leader.settle()
+    was_copied = []
+
+    def look(_):
+        web = leader.old.instances("host").get("web")
+        was_copied.append(web is not None and MIRROR_KEY in (web.meta or ()))
+
+    leader.old.machine.listen(look)
+    leader.set_member("host", node_id=ID)
+    await leader.settle()
+    leader.new.set_liveness("host", id=ID)
+    await leader.settle(10)
+    assert "host" not in leader.old.members
+    assert was_copied[-1]
+    assert was_copied == sorted(was_copied), "Consul's leader deleted the copy"
+
+
+@mirrored
 async def test_a_killed_host_moves_once_consul_has_noticed_and_keeps_its_instances(leader):
     await host_in_consul(leader)
     copied = leader.new.instances("host")
