@@ -21,6 +21,7 @@ from lictor.connect.proxycfg.registrations import PATH, Registrations
 from lictor.connect.proxycfg.rejections import is_rejection
 from lictor.connect.proxycfg.shared_agent import ProxyAgent, SharedAgent
 from lictor.connect.traffic.telemetry import NODE_PROXY, ProxyReport, denied_watches
+from lictor.process.event_loop import run_main
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.terminal import echo_error
 from lictor.runtime.credentials import RejectionBackoff
@@ -396,7 +397,7 @@ def run_node_proxy(address: AgentAddress, plan: NodePlan) -> int:
     try:
         if not Path(plan.each.access_log).is_dir():  # fail at once if it cannot be opened
             AccessLogger(runtime.clock, plan.each.access_log).close()
-        asyncio.run(_serve(address, plan, runtime, took_over))
+        run_main(_serve(address, plan, runtime, took_over))
     except AccessLogFailed as failure:
         echo_error(f"Error with the access log: {failure}")
         return 1

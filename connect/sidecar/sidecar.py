@@ -44,6 +44,7 @@ from lictor.connect.traffic.telemetry import (
     trust_digest,
 )
 from lictor.error_codes import ErrorCode
+from lictor.process.event_loop import run_main
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.terminal import echo_error, finish_streams, prepare_streams
 from lictor.registry.acl.auth.provider_keys import load_key_set
@@ -118,7 +119,7 @@ def run_proxy(address: AgentAddress, plan: Plan) -> int:
     write_stdout(f"\n{phrases.LOG_FOLLOWS}\n")
     try:
         with closing(AccessLogger(runtime.clock, plan.access_log)) as logger:
-            return asyncio.run(_serve(address, plan, runtime, logger, took_over))
+            return run_main(_serve(address, plan, runtime, logger, took_over))
     except AccessLogFailed as failure:
         echo_error(f"Error with the access log: {failure}")
         return 1

@@ -25,6 +25,7 @@ from lictor.connect.sidecar.access_log import AccessLogFailed
 from lictor.connect.sidecar.admin import AdminFailed
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.connect.sidecar.sidecar import wait_for_network_loss
+from lictor.process.event_loop import run_main
 from lictor.process.log_output import LOGS
 from lictor.process.subprocess_runner import has_terminal
 from lictor.process.terminal import echo_error, finish_streams, prepare_streams
@@ -258,7 +259,7 @@ def main() -> None:
     client_log.setLevel(logging.INFO)
     client_log.addHandler(_ClientLog())
     try:
-        code = asyncio.run(Run(address, plan, runtime).run())
+        code = run_main(Run(address, plan, runtime).run())
     except (RunFailed, ClientError, AdminFailed, AccessLogFailed) as error:
         echo_error(f"Error: {ERROR_PREFIXES.get(type(error), '')}{error}")
         code = error.code if isinstance(error, RunFailed) else 1
