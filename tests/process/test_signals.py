@@ -1,5 +1,6 @@
 import signal
 import sys
+import threading
 import time
 
 import pytest
@@ -34,12 +35,20 @@ class SignalledInDestructor:
         signal.raise_signal(signal.SIGTERM)
 
 
-def test_a_signal_that_comes_within_a_destructor_interrupts_as_well():
+@pytest.mark.parametrize("stall", [0, 0.2], ids=["idle machine", "busy machine"])
+def test_a_signal_that_comes_within_a_destructor_interrupts_as_well(monkeypatch, stall):
+    start = threading.Thread.start
+
+    def start_and_stall(thread):
+        start(thread)
+        time.sleep(stall)
+
     def wait():
         with termination_interrupts():
             SignalledInDestructor()
-            time.sleep(30)
+            time.sleep(5)
 
+    monkeypatch.setattr(threading.Thread, "start", start_and_stall)
     with pytest.raises(KeyboardInterrupt):
         wait()
 

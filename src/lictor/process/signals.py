@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from threading import Timer, get_ident
+from threading import Thread, get_ident
 from typing import TYPE_CHECKING, Final
 
 from .crashes import report
@@ -25,6 +26,7 @@ class SignalHandler:
     def __init__(self) -> None:
         self._held = False
         self._pending = False
+        self._in_hook = False
         self.number = int(signal.SIGINT)
         """The last signal received."""
 
@@ -40,9 +42,17 @@ class SignalHandler:
         if lost.exc_type is not KeyboardInterrupt:
             hook(lost)
             return
-        timer = Timer(RESEND_DELAY, signal.pthread_kill, (get_ident(), self.number))
-        timer.daemon = True
-        timer.start()
+        self._in_hook = True
+        try:
+            Thread(target=self._resend, args=(get_ident(),), daemon=True).start()
+        finally:
+            self._in_hook = False
+
+    def _resend(self, thread: int) -> None:
+        time.sleep(RESEND_DELAY)
+        while self._in_hook:  # Python drops an exception that is raised in the hook itself
+            time.sleep(RESEND_DELAY)
+        signal.pthread_kill(thread, self.number)
 
     def ignore(self) -> None:
         """Ignore further signals, because shutdown has begun."""
