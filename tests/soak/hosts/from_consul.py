@@ -247,16 +247,16 @@ def journey(hosts):
     announce("The way back")
     first.run(f"mv /usr/bin/consul . && ! {GO_BACK} && mv consul /usr/bin")
     first.run(f"{AS_ROOT} consul kv put after 1 && consul kv delete ready")
-    first.run(f"{AS_ROOT} consul services register -name=later")
+    # Consul may have removed the server that moved first, so only that one can be missing.
+    forgotten, second, *_ = hosts
+    second.run(f"{AS_ROOT} consul services register -name=later")
     for host in hosts:
         host.run("systemctl disable --now writer job")
-    forgotten = hosts[2]
     with ThreadPoolExecutor() as pool:
-        others = (host for host in hosts if host is not forgotten)
-        said, *_ = pool.map(lambda host: host.run(f"{AS_ROOT} {GO_BACK}"), others)
+        said, *_ = pool.map(lambda host: host.run(f"{AS_ROOT} {GO_BACK}"), hosts[1:])
     print(said)
-    first.until(f"{AS_ROOT} consul kv put back 1")
-    assert f"still runs on {forgotten.name}" in first.run(f"! {MOVE}")
+    second.until(f"{AS_ROOT} consul kv put back 1")
+    assert f"still runs on {forgotten.name}" in second.run(f"! {MOVE}")
     forgotten.run(f"{AS_ROOT} {GO_BACK}")
     assert all(name in said for name in ("after", "ready", "later"))
     assert check_site(hosts) == node_ids

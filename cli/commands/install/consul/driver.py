@@ -169,7 +169,7 @@ def return_to_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> Non
             dropped = _dropped_writes(consul)
             run(planned)
             if not consul.is_live:
-                echo("Consul has the data of the move, and serves once most of its servers run.")
+                echo("Consul has the data of the move, and serves once all its servers run.")
             elif split:
                 echo("To end the move, run this command again after `lictor migrate abort`.")
             if dropped:
