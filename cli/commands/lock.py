@@ -32,6 +32,7 @@ CHILD_FAILED: Final = 2
 REQUEST_GRACE: Final = 0.5
 """Seconds that a request may take beyond ``-timeout``."""
 HELD: Final = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
+LOCK_LOST: Final = "Stopping the child, because the lock was lost"
 
 
 @command("lock", usage="[options] PREFIX CHILD...", http=Http.SERVER)
@@ -163,7 +164,7 @@ def _run(
             child.extend(held.expires + TIMING.watchdog_delay)
             ended = child.has_ended()
             if held.is_lost() or (lost.is_set() and not ended):
-                reason = "Stopping the child, because the lock was lost"
+                reason = LOCK_LOST
         interrupts.ignore()
     except CannotStart as error:
         echo(error.message, err=True)
@@ -179,6 +180,8 @@ def _run(
         finally:
             child.stop(progress.log)
     fault = child.wait()
+    if reason == LOCK_LOST:
+        echo("Warning: the lock was lost, so the child was stopped", err=True)
     if fault:
         echo(f"Error: the child failed: {fault}", err=True)
     progress.log(

@@ -301,6 +301,10 @@ class TestCommand:
         assert "lock was lost" in outcome.stdout
         assert outcome.stderr == Mentions("signal: terminated")
 
+    def test_a_lost_lock_is_reported_without_verbose(self, lictor, monkeypatch):
+        monkeypatch.setattr(Lock, "wait_for_loss", lambda _: None)
+        assert lictor("lock", "p", "sleep 60").stderr == Mentions("lock was lost")
+
     def test_a_failure_to_acquire_never_starts_the_child(self, lictor, monkeypatch):
         def refuse(*_):
             raise Failure("not an error of the agent")
