@@ -67,7 +67,7 @@ ROWS = (
     Row("5,000 intentions", "intentions", "5,000 intentions"),
     Row("500 config entries", "config", "500 entries"),
     Row("topology, 500 services, 5,000 edges", "topology", "500 · 5,000"),
-    Row("topology around a service", "topology?service=svc-0250", "p95"),
+    Row("topology around a service", "topology?service=svc-0250", "P95"),
     Row("500 proxies", "proxies", "500 proxies"),
     Row("servers", "servers", "Raft index"),
     Row("audit log", "audit", "500 records"),
