@@ -6,8 +6,8 @@ import sys
 
 from support.processes import REPOSITORY
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab")
-"""Oldest first. A clone may have no tags. The last two are both 0.4.0, with the same source."""
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab", "c86ab903")
+"""Oldest first. A clone may have no tags. 0.4.0 has two commits, with the same source."""
 
 EARLIER_FORMAT = "98bc20ab"
 """The latest release whose format version is lower than that of the working tree."""
