@@ -76,7 +76,8 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/logs/log_file.py": FILES,
     "src/lictor/process/files.py": FILES | {"os.urandom"},
     "src/lictor/process/terminal.py": FILES,
-    # it waits for another thread, not for a time
+    # they wait for another thread, not for a time
+    "src/lictor/process/signals.py": {"time.sleep"},
     "src/lictor/runtime/gil.py": {"time.sleep"},
     # Unix sockets, and descriptors that pass between processes
     "connect/firewall/kernel.py": SOCKETS,
