@@ -6,7 +6,7 @@ import sys
 
 from support.processes import REPOSITORY
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab", "c86ab903")
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab", "e2d1f713")
 """Oldest first. A clone may have no tags. 0.4.0 has two commits, with the same source."""
 
 EARLIER_FORMAT = "98bc20ab"
