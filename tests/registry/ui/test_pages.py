@@ -76,6 +76,8 @@ def demo(context, tmp_path_factory):
             node = {"Node": "external", "Address": "192.0.2.1"}
             demo.put("catalog/register", {**node, "Service": service, "Check": check})
         with light_load(f"http://127.0.0.1:{demo.services['web-1'].port}/"):
+            # Until then, the page of a service opens on its instances.
+            wait_for("traffic", lambda: demo.get("lictor/traffic/services?service=api")["Services"])
             yield demo
 
 
