@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final
 
 from lictor.connect.records import Record
+from lictor.shell import command_line
 
 from .first_bytes import OBSERVATIONS, SERVER_FIRST, SILENT
 
@@ -142,5 +142,4 @@ def _correction(service: str, observed: str, sidecars: Collection[str]) -> tuple
 
 
 def _command(service: str, protocol: str) -> str:
-    end_of_flags = "-- " if service.startswith("-") else ""
-    return f"lictor connect set-protocol {end_of_flags}{shlex.quote(service)} {protocol}"
+    return command_line("lictor connect set-protocol {} {}", service, protocol)

@@ -14,6 +14,7 @@ from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.server_tags import CONSUL_SERVER
+from lictor.shell import command_line
 
 from . import paths
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
@@ -149,10 +150,10 @@ def unreachable_servers(facts: Facts) -> Iterator[Finding]:
         if server.serf_status == "alive" or server.answers_raft or (seen and seen[1].is_stalled):
             fix = paths.advice(seen[1]) if seen else "Read its log, and run `lictor doctor` there."
         else:
-            remove_peer = f"`lictor operator raft remove-peer -address={server.address}`"
+            command = command_line("lictor operator raft remove-peer -address={}", server.address)
             fix = (
                 "If it runs, check the network. Otherwise start it or a replacement. To shrink "
-                f"the cluster instead, remove it with {removal(facts, server.name, remove_peer)}."
+                f"the cluster instead, remove it with {removal(facts, server.name, command)}."
             )
         yield error(server.name or server.address, cause, fix)
 
@@ -224,7 +225,7 @@ def failed_members(facts: Facts) -> Iterator[Finding]:
             fix = (
                 "If it runs, `lictor doctor` there shows what it fails to reach; its gossip port "
                 "must pass TCP, UDP and packets of full size. Otherwise start it, or remove it "
-                f"with {removal(facts, member.name, '`lictor force-leave`')}."
+                f"with {removal(facts, member.name, 'lictor force-leave')}."
             )
             if seen := failing.get(member.name):
                 cause += f"; {paths.describe(*seen)}"

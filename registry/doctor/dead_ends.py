@@ -5,7 +5,6 @@ The doctor asks this of the entries that a cluster has, and the CLI of those tha
 
 from __future__ import annotations
 
-import shlex
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal, NamedTuple
@@ -17,6 +16,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, apply_filter
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
+from lictor.shell import command_line
 
 from .calls import Branch, ListedEntries
 from .facts import Skipped, is_healthy
@@ -130,7 +130,7 @@ def _fix(branch: Branch, end: DeadEnd) -> str:
     fix += f". Or change {branch.chosen_by}, which sends the traffic there"
     is_movable = not branch.chosen_by.startswith("service-router/")
     if target.service_subset and end.kind != "missing" and is_movable:
-        command = f"lictor rollout {shlex.quote(target.service)} -to=VERSION -steps=100"
+        command = command_line("lictor rollout {} -to=VERSION -steps=100", target.service)
         fix += f": `{command}` moves it to a healthy version"
     return f"{fix}."
 

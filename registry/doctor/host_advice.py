@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.shell import command_line
+
 from .facts import Facts, ManagedHosts
 
 ENROLL_AGAIN: Final = (
@@ -22,8 +24,9 @@ def is_recorded(facts: Facts, node: str) -> bool:
 
 
 def removal(facts: Facts, node: str, otherwise: str) -> str:
-    """The command that removes ``node`` for good."""
-    return f"`lictor host remove {node}`" if is_recorded(facts, node) else otherwise
+    """The command that removes ``node`` for good, in backticks."""
+    command = command_line("lictor host remove {}", node) if is_recorded(facts, node) else otherwise
+    return f"`{command}`"
 
 
 def token_fix(facts: Facts, node: str, setup: str) -> str:

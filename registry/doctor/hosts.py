@@ -10,6 +10,7 @@ from lictor.registry.compat import durations
 from lictor.registry.config.tls_files import RENEWAL_WARNING
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.rotation import WaitingFor
+from lictor.shell import command_line
 
 from .certificates import expiring
 from .cluster import MAX_NAMES, self_checks
@@ -20,7 +21,7 @@ STUCK_AFTER: Final = 900
 
 RENEWAL_FIX: Final = (
     "Start the host, and check that it reaches the servers' port; its log says why it does not "
-    "renew. If it is gone for good, run `lictor host remove {name}`."
+    "renew. If it is gone for good, run `{remove}`."
 )
 RUNNING_FIX: Final = (
     "Compare its clock with this agent's, and check that it reaches the servers' port; its log "
@@ -32,12 +33,12 @@ OBSTACLES: Final = {
     "pending": ("running, but without a confirmation", "Read the logs of these hosts."),
     "down": (
         "down",
-        "Start them, remove them with `lictor host remove`, or go on without them with {force}.",
+        "Start them, remove them with `lictor host remove`, or go on without them with `{force}`.",
     ),
     "older": ("of an older release", "Upgrade them."),
     "unmanaged": (
         "without a host record",
-        "Enroll them with `lictor host invite`, or go on without them with {force}.",
+        "Enroll them with `lictor host invite`, or go on without them with `{force}`.",
     ),
     "unreachable": ("the datacenter does not answer", "Run `lictor doctor` there."),
 }
@@ -59,7 +60,8 @@ def overdue_renewals(facts: Facts) -> Iterator[Finding]:
         is_being_removed = host.remove_after and host.status != "alive"
         if host.certificate_expires_at and name not in reporting and not is_being_removed:
             lifetime = managed.ca.certificate_ttl
-            fix = RUNNING_FIX if host.status == "alive" else RENEWAL_FIX.format(name=host.name)
+            remove = command_line("lictor host remove {}", host.name)
+            fix = RUNNING_FIX if host.status == "alive" else RENEWAL_FIX.format(remove=remove)
             yield from _overdue(facts, host.name, host.certificate_expires_at, lifetime, fix)
 
 
@@ -89,7 +91,7 @@ def stuck_rotation(facts: Facts) -> Iterator[Finding]:
     if (age := facts.now - rotation.started_at) < STUCK_AFTER:
         return
     state = f'it began {durations.format(age // 60 * 60)} ago, and the step "{rotation.step}"'
-    force = f"`lictor operator rotate {rotation.secret} -force`"
+    force = command_line("lictor operator rotate {} -force", rotation.secret)
     for each in progress.waiting:
         why, fix = OBSTACLES[each.reason]
         cause = f"{state} waits for {_named(each)}: {why}"
@@ -111,12 +113,12 @@ def unrotated_secrets(facts: Facts) -> Iterator[Finding]:
     if (managed := known(facts.hosts)) is None:
         return
     for name in managed.ca.exposed_secrets:
-        fix = f"Run `lictor operator rotate {name}`."
+        rotate = command_line("lictor operator rotate {}", name)
+        fix = f"Run `{rotate}`."
         if name == "management-token":
             fix = (
                 "First replace each management token that is older than the removal. If its secret "
                 "is lost, as after a rebuild, find it in `lictor acl token list`, and run "
-                "`lictor acl token delete -id=ID`. Otherwise, run "
-                f"`lictor operator rotate {name}` with that token."
+                f"`lictor acl token delete -id=ID`. Otherwise, run `{rotate}` with that token."
             )
         yield warning(name, f"the removed server {managed.ca.exposed_by} has had it", fix)

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from lictor.connect.intentions.match import WILDCARD, Rule, Verdict, decide
 from lictor.registry.limits.budget import metered
+from lictor.shell import command_line, quote
 
 from .calls import Branch, Call, backends, branches, implied_upstreams, upstreams
 from .dead_ends import Catalog, Fault, fault_of
@@ -152,13 +153,13 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
                 way, allow, other = "", "Allow", ""
                 if service != call.destination:
                     way, other = f"it {verb} to {service}, and ", service
-                    allow = f"If {service} is the right target and runs, allow"
+                    allow = f"If {quote(service)} is the right target and runs, allow"
+                command = command_line("lictor intention create -replace {} {}", source, service)
                 yield Finding(
                     severity="warning" if is_failover else "error",
                     subject=call.subject,
                     cause=f"{way}the {caller} is denied: {reason}",
-                    fix=f"{allow} it with `lictor intention create -replace {source} {service}`"
-                    f"{other_fix}.",
+                    fix=f"{allow} it with `{command}`{other_fix}.",
                     target=other,
                 )
     if unknown:

@@ -17,6 +17,7 @@ from lictor.connect.records import (
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.agent_health import MAX_OPEN, MAX_OPEN_ID
 from lictor.registry.queries.handlers.central_config import mode_of
+from lictor.shell import command_line
 
 from .calls import PROXY, ListedEntries
 from .cluster import first_names, require_all_agents
@@ -113,12 +114,13 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
         own = (each for each in it.checks if each.check_id == it.service.id)
         for check in own if it.service.name == DOCKER_MESH_SERVICE else ():
             if check.status == "critical":
+                deregister = command_line("lictor services deregister -id={}", it.service.id)
                 yield warning(
                     it.node.name,
                     "its Docker sync has stopped reporting, so a container that starts there may "
                     "get no sidecar, and keep its ports open",
                     "Start `lictor sync docker -mesh`, or read its log. If it is gone for good, "
-                    f"run `lictor services deregister -id={it.service.id}` on that host.",
+                    f"run `{deregister}` on that host.",
                 )
             elif check.status == "warning":
                 for line in metered(check.notes.splitlines()):

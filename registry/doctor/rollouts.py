@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 
 import msgspec
@@ -10,6 +9,7 @@ import msgspec
 from lictor.connect.discovery.rollout_state import META_KEY, state_of
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
 from lictor.registry.limits.budget import metered
+from lictor.shell import command_line
 
 from .facts import Facts, Finding, known, warning
 
@@ -19,10 +19,7 @@ def abandoned(facts: Facts) -> Iterator[Finding]:
     for entry in metered(known(facts.entries)):
         if not isinstance(entry, ServiceSplitter):
             continue
-        subject, command = (
-            f"service-splitter/{entry.name}",
-            f"lictor rollout {shlex.quote(entry.name)}",
-        )
+        subject = f"service-splitter/{entry.name}"
         try:
             state = state_of(entry)
         except msgspec.DecodeError:
@@ -30,10 +27,11 @@ def abandoned(facts: Facts) -> Iterator[Finding]:
             yield warning(subject, cause, "Write the entry without that key.")
             continue
         if state is not None and state.deadline < facts.now:
+            resume = command_line("lictor rollout {} -to={}", entry.name, state.new)
+            abort = command_line("lictor rollout {} -abort", entry.name)
             yield warning(
                 subject,
                 f"the rollout from {state.old} to {state.new} stopped at {state.step}%, "
                 "and no command is watching it",
-                f"Resume it with `{command} -to={shlex.quote(state.new)}`, "
-                f"or undo it with `{command} -abort`.",
+                f"Resume it with `{resume}`, or undo it with `{abort}`.",
             )

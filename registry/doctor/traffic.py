@@ -10,6 +10,7 @@ from typing import Final
 from lictor.connect.traffic.telemetry import Edge
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
+from lictor.shell import command_line, quote
 
 from .cluster import first_names
 from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
@@ -50,11 +51,12 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             yield error(subject, f"{found.cause}; {count}", found.fix)
         elif onward := denied.get(edge.destination):
             caller, callee = onward.source, onward.destination
+            explain = command_line("lictor intention explain {} {}", caller, callee)
             yield error(
                 subject,
                 f"{count}, and intentions denied {onward.denied} calls from {caller} to {callee}",
-                f"If {caller} needs {callee}, `lictor intention explain {caller} {callee}` names "
-                "the rule to change. Otherwise tap the calls, and read the application's logs.",
+                f"If {quote(caller)} needs {quote(callee)}, `{explain}` names the rule to change. "
+                "Otherwise tap the calls, and read the application's logs.",
             )
         else:
             yield error(

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
+from lictor import shell
 from lictor.cli.commands.init.inventory import HostSpec
 
 from .backup import Backup
@@ -101,7 +101,7 @@ def describe(change: Change) -> str:
     """One line, without any secret."""
     match change:
         case Run(words):
-            text = f"Run {shlex.join(words)}"
+            text = f"Run {shell.join(words)}"
         case MakeDirectory(path):
             text = f"Create {path}"
         case Write(path):

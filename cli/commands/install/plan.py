@@ -9,7 +9,6 @@ Invariants
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.addresses import is_any
 from lictor.registry.hosts.credentials import CA_FILE
+from lictor.shell import command_line
 
 from . import layout, templates
 from .changes import (
@@ -168,10 +168,10 @@ def resolved_steps(resolv_conf: str) -> Iterator[str]:
     if any(it.startswith("127.") or it == "::1" for it in servers):
         return  # the host has a resolver of its own, which can forward the domain
     lines = ("[Resolve]", f"DNS={' '.join(servers)}", f"Domains={' '.join(searches[-1])}")
-    folder = "/etc/systemd/resolved.conf.d"
+    path = Path("/etc/systemd/resolved.conf.d/servers.conf")
     yield "On Debian 12 or later, these commands set it up, and keep this host's name servers:"
-    yield f"  mkdir -p {folder}"
-    yield f"  ({'; '.join(f'echo {shlex.quote(it)}' for it in lines)}) > {folder}/servers.conf"
+    yield command_line("  mkdir -p {}", path.parent)
+    yield command_line("  (echo {}; echo {}; echo {}) > {}", *lines, path)
     yield "  apt-get install -y systemd-resolved"
     yield "  lictor install"
 

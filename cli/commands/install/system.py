@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import grp
 import os
-import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from pathlib import Path
 from time import time  # noqa: TID251 - a command has no Runtime
 from typing import Final
 
+from lictor import shell
 from lictor.process.errors import Failure
 from lictor.process.files import saving, sync_tree
 from lictor.runtime.directories import sync_directory
@@ -37,7 +37,7 @@ def run(*words: str) -> str:
         check=False,
     )
     if done.returncode:
-        raise Failure(f"Error: `{shlex.join(words)}` failed", *done.stderr.splitlines())
+        raise Failure(f"Error: `{shell.join(words)}` failed", *done.stderr.splitlines())
     return done.stdout
 
 

@@ -17,6 +17,7 @@ from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.runtime.interfaces import Clock
+from lictor.shell import command_line
 
 from .agent import AgentLink
 from .cleanup import cleaned_up_if_killed
@@ -119,9 +120,8 @@ async def registered(
             except PermissionDenied as error:
                 advice = f'use a token with the service identity "{plan.name}"'
                 if not agent.http.credential().token:
-                    advice += (
-                        f", or lictor-run@ on a host that was invited with -service={plan.name}"
-                    )
+                    flag = command_line("-service={}", plan.name)
+                    advice += f", or lictor-run@ on a host that was invited with {flag}"
                 raise RunFailed(f"the token may not register: {error.body}; {advice}") from error
             except Refused as error:
                 if error.is_transient and error.code is not ErrorCode.FAILED:

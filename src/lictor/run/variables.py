@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 from lictor.client.core.kv import key_path
 from lictor.client.core.records import Entry
 from lictor.client.errors import InvalidSettings
+from lictor.shell import command_line
 
 from .protected_variables import why_protected
 
@@ -75,7 +76,8 @@ def variables_from(keys: Mapping[str, Sequence[Entry]], allowed: Sequence[str] =
         size = len(f"{name}=\0") + len(entry.value)
         total += size + POINTER_BYTES
         if why := why_protected(name, allowed):
-            raise _invalid(entry, f"{name} {why}; to permit that, add -env-allow={name}")
+            flag = command_line("-env-allow={}", name)
+            raise _invalid(entry, f"{name} {why}; to permit that, add {flag}")
         if b"\0" in entry.value:
             raise _invalid(entry, "its value has a NUL byte, which no variable can hold")
         if size > MAX_VARIABLE_BYTES:

@@ -12,6 +12,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
+from lictor.shell import command_line
+
 from .errors import Problem
 from .instances import Claim
 from .options import Options
@@ -67,7 +69,7 @@ def decide(
                 reason = f"it is not synced, because the name {name} belongs to {other}"
             else:
                 reason = f"it shares the name {name} with {other}"
-            consent = f"-allow-shared-name={claim.namespace}/{name}"
+            consent = command_line("-allow-shared-name={}/{}", claim.namespace, name)
             decision.problems.append(Problem(claim.source, f"{reason}; {consent} allows that"))
     return decision
 

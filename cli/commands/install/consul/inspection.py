@@ -35,6 +35,7 @@ from lictor.registry.snapshots.archive import Damaged
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.losses import line, report_of
 from lictor.registry.state.store import State
+from lictor.shell import command_line
 
 from . import cluster, translation
 from .raft_copy import as_user, export_consul
@@ -296,6 +297,6 @@ def _servers(state: State) -> Iterator[str]:
             except OSError as error:
                 raise Failure(
                     f"Error: the server {node.name} is down, and the move needs every server",
-                    f"Start it, or run `consul force-leave {node.name}`.",
+                    f"Start it, or run `{command_line('consul force-leave {}', node.name)}`.",
                 ) from error
         yield node.name

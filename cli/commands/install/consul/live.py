@@ -9,7 +9,6 @@ Invariants
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -17,6 +16,7 @@ from uuid import uuid4
 
 import msgspec
 
+from lictor import shell
 from lictor.cli.commands.install import system
 from lictor.cli.commands.install.changes import (
     Call,
@@ -146,7 +146,7 @@ def next_steps(split: Split | None) -> list[str]:
     return [
         "This host is split. It cannot see whether the others reach its new ports, so run this",
         "command on a client now. Once all servers are split, start the migration on one of them:",
-        f"  lictor migrate start {shlex.join(words)}",
+        f"  {shell.join(['lictor', 'migrate', 'start', *words])}",
         "Then repeat this command on one host at a time.",
     ]
 

@@ -11,6 +11,7 @@ from typing import Final, Literal
 from lictor.client import Client, PermissionDenied
 from lictor.client.core.registration import REGISTER
 from lictor.connect.records import DOCKER_MESH_SERVICE
+from lictor.shell import command_line
 from lictor.sync.errors import Problem
 
 from .instances import CONTAINER_ID
@@ -43,10 +44,9 @@ class MeshReport:
         self._missing_since = {it: self._missing_since.get(it, now) for it in missing}
         late = (status.proxies[it] for it in missing if now > self._missing_since[it] + START_TIME)
         problems = others + status.problems
-        problems += [
-            Problem(it, f"its sidecar has not registered: see `docker logs {it}{SUFFIX}`")
-            for it in late
-        ]
+        for name in late:
+            logs = command_line("docker logs {}", name + SUFFIX)
+            problems.append(Problem(name, f"its sidecar has not registered: see `{logs}`"))
         for it in (agent.services[id_] for id_ in status.proxies.keys() - missing):
             if port := it.meta.get(UNREACHED_PORT):
                 reason = f"nobody can call it on port {port}: set lictor.port to that, or to none"
