@@ -45,7 +45,8 @@ def apply(
     must not crash them one after another.
 
     With a ``limit``, stops before the entry that would touch more records than that, and may
-    leave a part of the history's work to later calls.
+    leave a part of the history's work to later calls. It also stops after a restore, so that
+    listeners see the restored state without later writes.
 
     Raises:
         msgspec.DecodeError: a newer server wrote an unknown command. The process must stop,
@@ -64,6 +65,7 @@ def apply_in_order(
     results: list[object] = []
     unrecorded: list[Applied] = []
     step = inf if limit is None else HISTORY_STEP
+    restored_at = state.restored_at
     for index, data in entries:
         entry = log_entry.decode(data)
         command = entry.command
@@ -94,6 +96,8 @@ def apply_in_order(
         results.append(result)
         refused = isinstance(result, RegistryError)
         unrecorded.append(Applied(tx.index, state.time, entry, tx.changes, refused))
+        if limit is not None and state.restored_at != restored_at:
+            break
     _record(tx, unrecorded, step)
     return results, tx.commit()
 

@@ -11,9 +11,11 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import msgspec
 import structlog
 
 from lictor.raft.errors import RaftError
@@ -29,7 +31,10 @@ from lictor.registry.snapshots.archive import CHUNK_BYTES, PROBE_BYTES, peek_met
 from lictor.registry.snapshots.losses import LeftOut, LossNotAccepted, line
 from lictor.registry.snapshots.restore_request import Restore
 from lictor.registry.state.commands.migration.restore import own_data
+from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
+
+from .inventory import IMPORTED_FILE, inventory
 
 log = structlog.get_logger("snapshot")
 
@@ -53,6 +58,8 @@ class FirstImport:
         self._server = server
         self._pool = pool
         self._path = Path(config.import_snapshot)
+        self._imported: State | None = None
+        """The state right after the import, on a server that replaces one of Consul."""
 
     async def run(self, waiting: Callable[[str], None]) -> None:
         """Return when this server has the data. ``waiting`` gets the reason, and at last none.
@@ -62,6 +69,29 @@ class FirstImport:
             OSError: it cannot be read.
         """
         self._pool.set_tags({**self._pool.tags, IMPORTING: self._position()})
+        self._server.machine.listen(self._keep_imported)
+        try:
+            await self._await_import(waiting)
+            if self._imported is not None:
+                await self._runtime.disk.run_aside(partial(self._save_inventory, self._imported))
+        finally:
+            self._server.machine.unlisten(self._keep_imported)
+            if self._imported is not None:
+                self._imported.release()
+        self._pool.set_tags({k: v for k, v in self._pool.tags.items() if k != IMPORTING})
+        waiting("")
+
+    def _keep_imported(self, _: object) -> None:
+        state = self._server.machine.state
+        is_untouched = 0 < state.restored_at == state.index
+        if is_untouched and self._config.consul_data_dir and self._imported is None:
+            self._imported = state.fork()
+
+    def _save_inventory(self, state: State) -> None:
+        path = Path(self._config.data_dir, IMPORTED_FILE)
+        self._runtime.disk.write_atomic(path, msgspec.json.encode(inventory(state)))
+
+    async def _await_import(self, waiting: Callable[[str], None]) -> None:
         logged = ""
         while not (state := self._server.machine.state).restored_at:
             if found := own_data(state):
@@ -79,8 +109,6 @@ class FirstImport:
                 log.info("waiting before the import", waits_for=(logged := reason))
             waiting(reason)
             await self._runtime.clock.sleep(POLL_INTERVAL)
-        self._pool.set_tags({k: v for k, v in self._pool.tags.items() if k != IMPORTING})
-        waiting("")
 
     def _position(self) -> str:
         try:

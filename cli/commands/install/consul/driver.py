@@ -24,8 +24,10 @@ from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig, InvalidConfig
+from lictor.registry.snapshots.archive import Damaged
 
 from . import cluster, move
+from .dropped import dropped_writes
 from .inspection import consul_pid, inspect_consul, manual_swap, running_agent
 from .live import new_split, next_steps, plan_merge, plan_split, plan_unsplit
 from .record import (
@@ -166,14 +168,18 @@ def return_to_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> Non
                 _require_unfinished()
             planned = list(move.plan_return(consul))
             apply_all(removal(), dry_run=dry_run, timeout=timeout)
-            dropped = _dropped_writes(consul)
+            if dropped := _dropped_writes(consul):  # now, since a later step may fail
+                echo("Consul lacks these changes, so repeat them there:")
+                echo(*(f"  {line}" for line in dropped))
             run(planned)
+            if dry_run:
+                return
             if not consul.is_live:
                 echo("Consul has the data of the move, and serves once all its servers run.")
             elif split:
                 echo("To end the move, run this command again after `lictor migrate abort`.")
             if dropped:
-                echo("Consul lacks these changes, so repeat them there:", *dropped)
+                echo("Repeat in Consul the changes that are listed above.")
 
 
 def _require_unfinished() -> None:
@@ -194,7 +200,10 @@ def _require_unfinished() -> None:
 
 
 def _dropped_writes(consul: Replaced) -> list[str]:
+    lines = []
     try:
-        return list(move.dropped_writes(consul))
-    except (Failure, InvalidConfig, StorageError, OSError) as error:  # Consul must return anyway
-        return [f"  (they could not be listed: {error})"]
+        for line in dropped_writes(consul):
+            lines.append(line)  # noqa: PERF402 - an error must keep the lines before it
+    except (Failure, InvalidConfig, StorageError, Damaged, ValueError, OSError) as error:
+        lines.append(f"(The others could not be listed: {error})")  # Consul must return anyway
+    return lines

@@ -11,9 +11,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
-from io import BytesIO
 from pathlib import Path
 from time import monotonic, sleep, time  # noqa: TID251 - a command has no Runtime
 from typing import Final
@@ -21,19 +20,12 @@ from typing import Final
 from lictor.cli.commands.install import system, templates
 from lictor.cli.commands.install.changes import Call, Change, Remove, Run, Write, systemctl
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA
-from lictor.cli.commands.snapshot.contents import load
-from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.process.files import saving
-from lictor.registry.acl.authorizer import READ_ONLY
-from lictor.registry.agent.takeover.changes import changes
-from lictor.registry.agent.takeover.files import read_agent_files
-from lictor.registry.migration.start.preflight import named
-from lictor.runtime.system import SystemDisk
 
 from . import cluster
 from .inspection import consul_pid, properties, running_dependents
-from .raft_copy import export_consul, lictor_state
+from .raft_copy import export_consul
 from .record import ALIAS, GUARD, LINK, RECORD, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
 
 JOIN_TIME: Final = 3.0
@@ -111,33 +103,6 @@ def await_start(timeout: float) -> str:
         if monotonic() > deadline:
             raise system.unit_failure(f"Error: the agent is not ready. {last}", AGENT_UNIT)
         sleep(0.2)
-
-
-def dropped_writes(consul: Replaced) -> Iterator[str]:
-    """What Lictor has, and Consul lacks: a line for each kind of record."""
-    if not (DATA / "node-id").exists():
-        return
-    with closing(SystemDisk()) as disk:
-        for each in changes(
-            read_agent_files(disk, Path(consul.data_dir)), read_agent_files(disk, DATA)
-        ):
-            yield f"  {each.change} on this agent: {each.kind} {each.id}"
-    if not (SNAPSHOT.exists() and (DATA / "raft/raft.db").exists()):
-        return
-    now = lictor_state(DATA, consul.user, pid=int(properties(AGENT_UNIT, "MainPID")["MainPID"]))
-    if not now.restored_at:
-        return
-    with system.as_owner_of(DATA):
-        _, before, _ = load(BytesIO(SNAPSHOT.read_bytes()))
-    tables = ("kv", "tokens", "policies", "roles", "auth_methods", "binding_rules")
-    for name in (*tables, "config_entries", "intentions", "queries"):
-        old, new = getattr(before, name).rows, getattr(now, name).rows
-        written = [key for key, row in new.items() if row.modify_index > now.restored_at]
-        written = [key for key in written if key != READ_ONLY.id]  # a leader adds it
-        for verb, keys in (("written", written), ("deleted", list(old.keys() - new.keys()))):
-            if keys:  # the ID of a query gives access to it
-                shown = counted(len(keys), "ID") if name == "queries" else named(map(str, keys))
-                yield f"  {verb} in {name}: {shown}"
 
 
 def plan_return(consul: Replaced) -> Iterator[Change]:
