@@ -44,11 +44,18 @@ def main() -> int:
         choices=[*STORIES, "bench", "patterns", *patterns.PATTERNS],
         help="one of the compose files, or all patterns in consul_style/",
     )
+    parser.add_argument(
+        "--engine", type=Path, help="a folder of programs, such as dockerd, that replace Debian's"
+    )
+    parser.add_argument("--keep", type=Path, help="a folder that keeps the images between runs")
+    parser.add_argument("--by-hand", action="store_true", help="only start an engine, and wait")
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
+    is_own = arguments.own or arguments.engine or arguments.keep or arguments.by_hand
     steps = Steps()
 
     def play_all(build_arguments: dict[str, str]) -> None:
+        steps.note(engine.describe())
         for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
             if story := (STORIES | {"bench": MeshBench}).get(name):
                 play(story, build_arguments, steps)
@@ -58,17 +65,24 @@ def main() -> int:
 
     try:
         if arguments.within:
-            with engine.started(arguments.within, steps):
-                play_all(image.brought_along(steps))
-        elif not arguments.own and engine.runs():
+            with engine.started(arguments.within, arguments.engine, steps):
+                build_arguments = image.brought_along(steps)
+                if arguments.by_hand:
+                    image.take_usual_names()
+                    engine.serve(arguments.within)
+                else:
+                    play_all(build_arguments)
+        elif not is_own and engine.runs():
             play_all(image.from_anywhere(steps))
         elif missing := engine.missing():
             cannot_run(f"No container engine runs or can be started: {'; '.join(missing)}")
         else:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)
-            with tempfile.TemporaryDirectory(prefix="lictor-compose-") as directory:
-                return engine.isolated([*sys.argv[1:], "--within", directory])
+            with tempfile.TemporaryDirectory(prefix="lictor-compose-") as temporary:
+                directory = (arguments.keep or Path(temporary)).resolve()
+                directory.mkdir(parents=True, exist_ok=True)
+                return engine.isolated(sys.argv[1:], directory)
     except (CommandFailed, StoryFailed, TimeoutError) as failure:
         print(f"FAILED: {failure}")
         return FAILED

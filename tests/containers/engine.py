@@ -1,40 +1,46 @@
 """A container engine: the one that runs here, else one of our own.
 
-Our own lives in namespaces made for it (network, mounts, processes). Its bridges, packet filters,
+Our own is Debian 13's Docker, with the containerd image store and BuildKit.
+It lives in namespaces made for it (network, mounts, processes). Its bridges, packet filters,
 mounts and containers are in there too and end with it, however it ends; the host sees none of them.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import shlex
 import shutil
+import signal
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from support import programs
+from support import processes, programs
 from support.polling import attempts
 
 from containers.shell import CommandFailed, Steps, run, works
 
-CONTROL_GROUP = "lictor-compose-test"
+FETCHED = processes.peers() / "docker"
+GET_PEERS = processes.REPOSITORY / "tests/acceptance/get_peers.sh"
 UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
 ADDRESS = "unix:///run/docker.sock"
 START_SECONDS = 60.0
 ASK_SECONDS = 20.0
+FETCH_SECONDS = 400.0
 
-NEEDED = {
-    "docker": "docker.io",
-    "dockerd": "docker.io",
-    "debootstrap": "debootstrap",
-    "curl": "curl",
-    "dig": "bind9-dnsutils",
-    "ip": "iproute2",
-    "unshare": "util-linux",
-}
-"""Programs that an engine of our own takes, and Debian's packages of them."""
+NEEDED = {"curl": "curl", "dig": "bind9-dnsutils", "ip": "iproute2", "unshare": "util-linux"}
+"""Programs that an engine of our own takes from the system, and Debian's packages of them."""
+
+ENTER = """#!/bin/sh
+# Runs a command in the engine's namespaces.
+pid=$(cat {pid}) || exit
+exec nsenter --target "$pid" --net --mount --pid="/proc/$pid/ns/pid_for_children" \\
+    env --chdir="$PWD" --unset=DOCKER_CONTEXT {variables} "$@"
+"""
 
 
 def runs() -> bool:
@@ -50,46 +56,59 @@ def compose_command() -> list[str]:
 def missing() -> list[str]:
     """Why no engine of our own can be started; empty when one can."""
     reasons = [] if os.geteuid() == 0 else ["it takes root"]
-    absent = {package for program, package in NEEDED.items() if shutil.which(program) is None}
-    compose = compose_command()
-    if not compose or run(*compose, "version", "--short", seconds=ASK_SECONDS).startswith("1."):
-        reasons.append("install Docker Compose 2.17 or newer, as by tests/acceptance/get_peers.sh")
-    if absent:
-        packages = " ".join(sorted(absent))
-        reasons.append(f"apt-get install --no-install-recommends {packages}")
+    if absent := {package for program, package in NEEDED.items() if not programs.find(program)}:
+        reasons.append(f"apt-get install --no-install-recommends {' '.join(sorted(absent))}")
     if not reasons and not works(*UNSHARE, "ip", "link", "set", "lo", "up", seconds=ASK_SECONDS):
         reasons.append("this system makes no namespaces for us (unshare)")
+    if not reasons:
+        try:
+            fetch()
+        except CommandFailed as failure:
+            reasons.append(str(failure))
     return reasons
 
 
-def isolated(arguments: Sequence[str]) -> int:
+def fetch() -> None:
+    """Bring Debian 13's programs into :data:`FETCHED`, unless they are there."""
+    run(GET_PEERS, "docker", seconds=FETCH_SECONDS)
+
+
+def isolated(arguments: Sequence[str], directory: Path) -> int:
     """Run this program again in namespaces of its own, and return its exit code."""
+    words = [*UNSHARE, sys.executable, "-P", "-m", "containers", *arguments, "--within", directory]
     try:
-        return subprocess.run(
-            [*UNSHARE, sys.executable, "-P", "-m", "containers", *arguments], check=False
-        ).returncode
+        with subprocess.Popen(words) as process:
+            try:
+                (directory / "pid").write_text(str(process.pid))
+                return process.wait()
+            finally:
+                process.kill()
     finally:
-        _remove_control_groups()
+        (directory / "pid").unlink(missing_ok=True)
+        _remove_control_groups(directory)
 
 
 class Daemon:
     """A docker daemon in the namespaces we are in; its images are below ``directory``."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
 
-    def start(self, *flags: str) -> None:
-        """Return once it answers."""
-        log = self._directory / "dockerd.log"
+    def start(self, *flags: str, store: str = "containerd") -> None:
+        """Return once it answers. Each image store has its own images and containers."""
+        log, config = self.directory / "dockerd.log", self.directory / "daemon.json"
+        config.write_text(
+            json.dumps({"features": {"containerd-snapshotter": store == "containerd"}})
+        )
         with log.open("ab") as sink:
             self._process = subprocess.Popen(
                 [
                     *("dockerd", *flags),
-                    *("--host", ADDRESS),
-                    *("--data-root", str(self._directory / "images")),
+                    *("--host", ADDRESS, "--config-file", str(config)),
+                    *("--data-root", str(self.directory / store)),
                     *("--exec-root", "/run/docker"),
                     *("--pidfile", "/run/docker.pid"),
-                    *("--cgroup-parent", f"/{CONTROL_GROUP}"),
+                    *("--cgroup-parent", f"/{_control_group(self.directory)}"),
                 ],
                 stdin=subprocess.DEVNULL,
                 stdout=sink,
@@ -123,15 +142,16 @@ def restart(steps: Steps) -> bool:
 
 
 @contextmanager
-def started(directory: Path, steps: Steps) -> Iterator[None]:
-    """An engine in the namespaces we are in; its images are below ``directory``."""
+def started(directory: Path, other: Path | None, steps: Steps) -> Iterator[None]:
+    """An engine in the namespaces we are in; its images are below ``directory``.
+
+    The programs in the folder ``other`` replace Debian's.
+    """
     global own
     run("ip", "link", "set", "lo", "up", seconds=ASK_SECONDS)
     # the daemon and what it starts share /run; the host's is not theirs to write to
     run("mount", "-t", "tmpfs", "none", "/run", seconds=ASK_SECONDS)
-    # the engines that this machine may know otherwise are none of ours
-    os.environ |= {"DOCKER_HOST": ADDRESS, "DOCKER_BUILDKIT": "0"}
-    os.environ.pop("DOCKER_CONTEXT", None)
+    _use_programs(directory, [other.resolve()] if other else [])
     own = Daemon(directory)
     with steps("A docker daemon of our own"):
         own.start()
@@ -141,8 +161,51 @@ def started(directory: Path, steps: Steps) -> Iterator[None]:
         own.stop()
 
 
-def _remove_control_groups() -> None:
+def describe() -> str:
+    """The versions of the engine, Compose and buildx, and the image store."""
+    engine = "--format=Docker {{.ServerVersion}} with {{.Driver}} {{.DriverStatus}}"
+    plugins = "{{range .ClientInfo.Plugins}}, {{.Name}} {{.Version}}{{end}}"
+    return run("docker", "info", engine + plugins, seconds=ASK_SECONDS).strip()
+
+
+def serve(directory: Path) -> None:
+    """Leave the engine to other shells, until a signal comes."""
+    enter = shlex.quote(str(directory / "enter"))
+    print(f"Try `{enter} docker ps`. End the engine with `{enter} kill 1`.", flush=True)
+    ending = {signal.SIGINT, signal.SIGTERM}
+    signal.pthread_sigmask(signal.SIG_BLOCK, ending)
+    signal.sigwait(ending)
+
+
+def _use_programs(directory: Path, folders: Sequence[Path]) -> None:
+    """Make this process, and the script ``enter``, use our engine and none of this machine's."""
+    path = os.pathsep.join(map(str, (*folders, FETCHED / "bin", programs.PATH)))
+    variables = {
+        "PATH": path,
+        "DOCKER_HOST": ADDRESS,
+        "DOCKER_CONFIG": str(directory / "client"),
+        "DOCKER_BUILDKIT": "1",
+        "XTABLES_LIBDIR": str(FETCHED / "lib/xtables"),
+    }
+    os.environ |= variables
+    os.environ.pop("DOCKER_CONTEXT", None)
+    plugins = directory / "client/cli-plugins"
+    plugins.mkdir(parents=True, exist_ok=True)
+    for name in ("docker-buildx", "docker-compose"):
+        (plugins / name).unlink(missing_ok=True)
+        (plugins / name).symlink_to(shutil.which(name))
+    words = shlex.join(f"{name}={value}" for name, value in variables.items())
+    script = directory / "enter"
+    script.write_text(ENTER.format(pid=shlex.quote(str(directory / "pid")), variables=words))
+    script.chmod(0o700)
+
+
+def _control_group(directory: Path) -> str:
+    return f"lictor-compose-test-{zlib.crc32(bytes(directory)):08x}"
+
+
+def _remove_control_groups(directory: Path) -> None:
     """Remove the groups of containers that were killed together with their engine."""
-    for top in Path("/sys/fs/cgroup").glob(f"**/{CONTROL_GROUP}"):
+    for top in Path("/sys/fs/cgroup").glob(f"**/{_control_group(directory)}"):
         for group, _, _ in os.walk(top, topdown=False):
             Path(group).rmdir()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import sys
 import tempfile
 import tomllib
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from support.processes import REPOSITORY
 
+from containers import engine
 from containers.shell import CommandFailed, Steps, run, words_of, works
 
 USUAL = "python:3.14-slim"
@@ -51,8 +51,9 @@ def from_anywhere(steps: Steps) -> dict[str, str]:
         if works("docker", "pull", "--quiet", USUAL, seconds=PULL_SECONDS):
             return {}
     steps.note("no: it is made of Debian's packages")
-    if os.geteuid() != 0 or shutil.which("debootstrap") is None:
-        raise CommandFailed("that takes root and debootstrap")
+    if os.geteuid() != 0:
+        raise CommandFailed("that takes root")
+    engine.fetch()
     fetch(steps)
     return brought_along(steps)
 
@@ -75,32 +76,35 @@ def fetch(steps: Steps) -> None:
 
 def brought_along(steps: Steps) -> dict[str, str]:
     """Load what :func:`fetch` brought; return the build arguments that make use of it."""
+    bare = f"{OWN}:{_system().stem}"
     with steps("The base image"):
-        run(
-            *("docker", "import"),
-            *("-c", "ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"),
-            *(_system(), f"{OWN}:bare"),
-            seconds=MAKE_SECONDS,
-        )
-        run(
-            *("docker", "build", "--quiet", "--tag", OWN, "--file", "-", _wheels()),
-            stdin=f"FROM {OWN}:bare\nCOPY . {WHEELS}\n",
-            seconds=MAKE_SECONDS,
-        )
+        if not works("docker", "image", "inspect", bare, seconds=PULL_SECONDS):
+            path = "ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+            run("docker", "import", "-c", path, _system(), bare, seconds=MAKE_SECONDS)
+        pip = f"COPY . {WHEELS}\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}"
+        build(OWN, f"FROM {bare}\n{pip}", "--file=-", _wheels())
         for name, instructions in STOCK.items():
-            tag, dockerfile = f"lictor-compose-test/{name}", f"FROM {OWN}:bare\n{instructions}\n"
-            run(
-                "docker",
-                "build",
-                "--quiet",
-                "--tag",
-                tag,
-                "-",
-                stdin=dockerfile,
-                seconds=MAKE_SECONDS,
-            )
-            os.environ[f"{name.upper()}_IMAGE"] = tag  # compose reads it
-    return {"PYTHON_IMAGE": OWN, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS}
+            tag = os.environ[f"{name.upper()}_IMAGE"] = f"lictor-compose-test/{name}"  # for Compose
+            build(tag, f"FROM {bare}\n{instructions}", "-")
+    return {"PYTHON_IMAGE": OWN}
+
+
+def take_usual_names() -> None:
+    """Tag the images as those that they stand for, so that the manual's commands work unchanged."""
+    names = {
+        OWN: USUAL,
+        os.environ["NGINX_IMAGE"]: "nginx:stable",
+        os.environ["REDIS_IMAGE"]: "redis:7",
+    }
+    for own, usual in names.items():
+        run("docker", "tag", own, usual, seconds=PULL_SECONDS)
+
+
+def build(tag: str, dockerfile: str, *context: str | Path) -> None:
+    """Build an image from the text of a Dockerfile."""
+    run(
+        "docker", "build", "--quiet", "--tag", tag, *context, stdin=dockerfile, seconds=MAKE_SECONDS
+    )
 
 
 def _cache() -> Path:
@@ -128,8 +132,9 @@ def _make_system() -> None:
     with tempfile.TemporaryDirectory(prefix="lictor-compose-") as directory:
         root = Path(directory) / "root"
         run(
-            *("debootstrap", "--variant=minbase", f"--include={PACKAGES}"),
+            *(engine.FETCHED / "bin/debootstrap", "--variant=minbase", f"--include={PACKAGES}"),
             *(RELEASE, root, _mirror()),
+            env=os.environ | {"DEBOOTSTRAP_DIR": str(engine.FETCHED / "debootstrap")},
             seconds=MAKE_SECONDS,
         )
         for name, target in (("python", "python3"), ("pip", "pip3")):
@@ -137,7 +142,7 @@ def _make_system() -> None:
         # it is a container's only Python, as in the image that this one stands for
         (root / f"usr/lib/python{PYTHON}/EXTERNALLY-MANAGED").unlink()
         unfinished = _system().with_suffix(".part")
-        run("tar", "-C", root, "-c", "-f", unfinished, ".", seconds=MAKE_SECONDS)
+        run("tar", "--one-file-system", "-C", root, "-cf", unfinished, ".", seconds=MAKE_SECONDS)
         unfinished.rename(_system())
 
 
