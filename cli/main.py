@@ -19,6 +19,7 @@ from lictor.process.crashes import report, report_thread
 from lictor.process.errors import BadFlag, Failure, UnknownFlag, UsageError, error_prefix
 from lictor.process.exit_codes import permanent
 from lictor.process.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
+from lictor.shell import command_line
 
 from .commands.base import Command, Group
 
@@ -140,7 +141,8 @@ def run(arguments: Sequence[str]) -> int:
             return _run_command(["version"], wants_help=False)
         known = bool(words) and words[0] in COMMANDS
         if known and set(before) - HELP - VERSION:
-            raise Failure(f"Error: flags go after the command: lictor {words[0]} ... -FLAG")
+            usage = command_line("lictor {} ... -FLAG", words[0])
+            raise Failure(f"Error: flags go after the command: {usage}")
         if not known:
             return _show_commands(words, wants_help=wants_help)
         return _run_command(words, wants_help=wants_help)
@@ -191,7 +193,7 @@ def _show_commands(words: Sequence[str], *, wants_help: bool) -> int:
 def _resolve(words: Sequence[str]) -> tuple[click.Command, click.Context, list[str]]:
     """The innermost command that ``words`` name, its context, and the remaining words."""
     found = load(words[0])
-    context = click.Context(found, info_name=f"lictor {words[0]}")
+    context = click.Context(found, info_name=command_line("lictor {}", words[0]))
     rest = list(words[1:])
     while isinstance(found, click.Group) and rest and rest[0] in found.commands:
         name = rest.pop(0)

@@ -22,6 +22,7 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import as_text, echo, echo_data, is_terminal
 from lictor.runtime.escaping import escape
+from lictor.shell import command_line
 
 from . import history
 from .base import Group, limit_arguments
@@ -335,7 +336,8 @@ def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
     entries = _importable(read_text(args[0]))
     is_folder = bool(prefix) and is_called_as_consul()
     if prefix and not is_folder and not prefix.endswith("/"):
-        echo(f"Warning: no slash follows the prefix; for a folder, use -prefix={prefix}/", err=True)
+        folder = command_line("-prefix={}", f"{prefix}/")
+        echo(f"Warning: no slash follows the prefix; for a folder, use {folder}", err=True)
     with progress("Importing", len(entries)) as advance:
         for entry, value in entries:
             key = prefix + entry.key

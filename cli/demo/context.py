@@ -6,7 +6,6 @@ client, DNS queries over UDP, and intentions through ``lictor intention``.
 
 from __future__ import annotations
 
-import shlex
 import shutil
 import socket
 import sys
@@ -16,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from lictor import shell
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
@@ -149,7 +149,7 @@ class DemoContext:
         Raises:
             Failure: it failed, or it succeeded although ``negative`` is set.
         """
-        line = f"{command} {shlex.join(words)}".rstrip()
+        line = shell.join([*command.split(), *words])
         show(f"{self.program} {line}")
         code = self._run_command([*command.split(), f"-http-addr={self.address}", *words])
         if bool(code) != negative:

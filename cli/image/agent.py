@@ -23,6 +23,7 @@ from lictor.registry.config.consul_directory import (
 from lictor.registry.config.legacy import lookup, migrate
 from lictor.registry.datadir.checksums import DIRECTORY as CHECKSUMS
 from lictor.runtime.system import SystemDisk
+from lictor.shell import command_line
 
 from .bitnami import refuse_bitnami_setup
 from .folders import Folders, has_data, owner_of
@@ -131,9 +132,10 @@ def _takeover_flags(data: Path, *, is_server: bool) -> list[str]:
     if not is_server:
         return flags
     if owner_of(snapshot) is None and not has_data(own):
+        save = command_line("consul snapshot save {}", snapshot)
         raise InvalidConfig(
             f'data_dir "{data}" belongs to a Consul server, and Lictor has not changed it. '
-            f"To move the data, start Consul, and run `consul snapshot save {snapshot}` in each "
+            f"To move the data, start Consul, and run `{save}` in each "
             "server's container. See docs/guides/containers.md#consuls-volumes."
         )
     return [*flags, f"-hcl=import_snapshot = {json.dumps(str(snapshot), ensure_ascii=False)}"]

@@ -167,5 +167,5 @@ def require_writable(folder: Path) -> None:
             raise Failure(
                 f"==> The agent runs as user {os.geteuid()} and cannot write to {path}, which "
                 f"belongs to user {owner}. Mount a folder that it can write to at {folder}, or "
-                f"start the container with --user {owner}."
+                f"start the container with --user {owner:d}."
             )

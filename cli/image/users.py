@@ -80,7 +80,7 @@ def require_right_to_switch() -> None:
     if not can_switch():
         raise Failure(
             "==> This container cannot drop root without the capabilities SETUID and SETGID. "
-            f"Start it with --user {LICTOR.uid}:{LICTOR.gid}, which needs no capability."
+            f"Start it with --user {LICTOR.uid:d}:{LICTOR.gid:d}, which needs no capability."
         )
 
 

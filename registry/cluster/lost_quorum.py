@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
+from pathlib import PurePath
 
 from lictor.registry.model.agent_health import LostQuorum
 from lictor.registry.model.server_tags import ServerInfo
+from lictor.shell import command_line
 
 
 def lost_quorum(
@@ -41,12 +43,13 @@ def lost_quorum(
             "to Consul, run `lictor install -uninstall` there, and move again. To drop the "
             "snapshot, restart the waiting servers without that file.",
         )
+    write = command_line("echo {} > {}", peers, PurePath(data_dir, "raft/peers.json"))
     return LostQuorum(
         cause=f"{', '.join(empty)} came back with an empty data directory, and cannot vote; that "
         f"leaves {len(survivors)} of {len(voters)} voters, which is no majority",
         fix="If the old data directories exist, put them back. Otherwise go on with the data of "
-        f"{names}, which may lack the latest writes: run `echo '{peers}' > "
-        f"{data_dir}/raft/peers.json` there (in a container, from `docker exec -it NAME sh`), and "
-        f"then restart {names}. The others join by themselves. Give every server a volume.",
+        f"{names}, which may lack the latest writes: run `{write}` there (in a container, from "
+        f"`docker exec -it NAME sh`), and then restart {names}. The others join by themselves. "
+        "Give every server a volume.",
         peers=peers,
     )

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from lictor import shell
 from lictor.cli.api.federation import CLAIMS, Claims, probe_federation
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
@@ -107,7 +108,8 @@ class Servers:
         if self._here and (primary := self._here.primary_datacenter) != self._here.datacenter:
             raise Failure(
                 f"Error: policies and roles belong to the primary datacenter, {primary}",
-                f"Put them into a folder of their own, and apply it with -datacenter={primary}.",
+                "Put them into a folder of their own, and apply it with "
+                f"-datacenter={shell.quote(primary)}.",
             )
 
     def _elsewhere(

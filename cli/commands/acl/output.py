@@ -15,6 +15,7 @@ from lictor.client.errors import parsing_response
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo_block, echo_data
 from lictor.runtime.escaping import escape
+from lictor.shell import command_line
 
 Object: TypeAlias = dict[str, Any]
 Layout: TypeAlias = Callable[..., str]
@@ -256,7 +257,7 @@ def _rule_facts(one: Object, margin: str = "") -> str:
 def template(one: Object, *, meta: bool = False) -> str:
     """One templated policy; with ``meta``, also its schema and its rules."""
     text = _line("Name", one["TemplateName"], WIDE) + _line("Description", one["Description"], WIDE)
-    usage = f"lictor acl token create -templated-policy {one['TemplateName']}"
+    usage = command_line("lictor acl token create -templated-policy {}", one["TemplateName"])
     takes_name = bool(one["Schema"])
     text += _line("Input variables", "Name (required)" if takes_name else "None", WIDE)
     text += _line("Example usage", f"{usage} -var name:web" if takes_name else usage, WIDE)

@@ -16,6 +16,7 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.model.operator.hosts import HostRemoval
+from lictor.shell import command_line
 
 MESH_NOTE: Final = f"""
 Its proxies close when its agent learns of the removal. But its mesh certificates
@@ -102,10 +103,11 @@ def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
     host = f"{'server' if removal.server else 'client'} {removal.name} of {removal.datacenter}"
     echo(f"Removed the {host}" if removal.removed else f"The {host} was already removed")
     echo("")
-    commands = [f"    lictor host withdraw {each}" for each in removal.invitations]
+    commands = [command_line("    lictor host withdraw {}", each) for each in removal.invitations]
     for name in removal.known_secrets:
         is_root = name == "mesh-root"
-        line = mesh_root.CLOSING_COMMAND if is_root else f"lictor operator rotate {name}"
+        rotate = command_line("lictor operator rotate {}", name)
+        line = mesh_root.CLOSING_COMMAND if is_root else rotate
         commands.append(f"    {line}")
     advice = SERVER_ADVICE if removal.server else CLIENT_ADVICE
     note = GROUP_NOTE if removal.invitations else ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
+from lictor import shell
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.hosts import agent_ca
@@ -75,7 +76,8 @@ class Admission:
             raise Problem(Cause.TAKEN, "the cluster has another host of this name")
         if standing is Standing.REMOVED:
             self.warnings.append(
-                f"{host.name} was removed from the cluster. Drop it here with -remove {host.name}."
+                f"{host.name} was removed from the cluster. Drop it here with "
+                f"-remove {shell.quote(host.name)}."
             )
         elif record := self.records.named(host):
             self.members[host.name] = candidate.with_key(record.key_id)

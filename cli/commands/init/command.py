@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,6 +15,7 @@ from lictor.cli.commands.keyring import new_key
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
 from lictor.process.errors import Failure, UsageError
 from lictor.process.terminal import echo
+from lictor.shell import command_line
 
 from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts, without_hosts
 
@@ -211,7 +211,7 @@ def _finish(
         f"{outcome}. Prometheus scrapes the agents with {directory.path / METRICS}.",
         "",
         "Next:",
-        f"  . {shlex.quote(environment)}",
+        command_line("  . {}", environment),
         "  lictor doctor",
     )
     if rotate:
@@ -270,27 +270,27 @@ def _next_steps(
     if not pending:
         if removed:
             yield "  Then delete the tokens:"
-            yield f"    lictor init -finish {shlex.quote(str(directory))}"
+            yield command_line("    lictor init -finish {}", directory)
         return
     if is_local:
         yield "  Start the agents. Each keeps its data in data/ of its folder."
         for host in pending:
-            yield f"    lictor agent -config-dir {shlex.quote(str(directory / host.name))} &"
+            yield command_line("    lictor agent -config-dir {} &", directory / host.name)
     else:
         yield f"  Copy these folders to their hosts: {', '.join(host.name for host in pending)}."
         yield "  Start each agent as the owner of its folder. It keeps its data in data/ there."
         yield "    lictor agent -config-dir FOLDER"
     yield "  Then, here:"
-    yield f"    lictor init -finish {shlex.quote(str(directory))}"
+    yield command_line("    lictor init -finish {}", directory)
     if len(added) == len(inventory.hosts):
         yield f"  Keep {directory} private: it has the CA's key and all tokens."
 
 
 def _retirement(directory: Path, inventory: Inventory, host: Host) -> Iterator[str]:
     yield f"  Retire {host.name}, if it has joined. With the variables of operator.env:"
-    yield f"    lictor leave -http-addr={shlex.quote(host.url)}"
+    yield command_line("    lictor leave -http-addr={}", host.url)
     if servers := inventory.servers(host.datacenter):
         yield "  or, if it is down:"
-        yield f"    lictor force-leave -http-addr={shlex.quote(servers[0].url)} {host.name}"
+        yield command_line("    lictor force-leave -http-addr={} {}", servers[0].url, host.name)
     local = "" if inventory.has_name(host.name) else f", and {directory / host.name}"
     yield f"  Disable its agent on the host. Delete its folder there{local}."

@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 from typing_extensions import override
 
+from lictor import shell
 from lictor.process.errors import Failure
 from lictor.runtime.interfaces import uuid4
 
@@ -215,7 +216,8 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
             raise Failure(
                 f"Error: the name {spec.name} is taken by the {known.role} {known.name} "
                 f"at {known.address} in {known.datacenter}",
-                f"To replace that host, delete its folder and add -remove {known.name}.",
+                f"To replace that host, delete its folder and add "
+                f"-remove {shell.quote(known.name)}.",
             )
     present = {host.name for host in inventory.hosts}  # the user may have deleted one
     done = tuple(name for name in inventory.finished.hosts if name in present)

@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from lictor import shell
 from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.process.errors import Failure
 from lictor.process.files import GITIGNORE, IGNORE_ALL
@@ -192,7 +193,9 @@ class _Planner:
     def inspect(self, host: Host, *, renew: bool) -> None:
         """Note what is wrong with the folder of ``host``. One that is gone was moved (I2)."""
         missing = [name for name in HOST_FILES if self._content(f"{host.name}/{name}") is None]
-        flags = f"-datacenter {host.datacenter} -{host.role} {host.name}={host.address}"
+        flags = shell.join(
+            ["-datacenter", host.datacenter, f"-{host.role}", f"{host.name}={host.address}"]
+        )
         if missing and (renew or len(missing) < len(HOST_FILES)):
             self.plan.notes.append(
                 f"Warning: {host.name} lacks {', '.join(missing)}. To write them, add: {flags}"
@@ -210,8 +213,8 @@ class _Planner:
         if substitute := substitute_name(host, authority.certificate):
             self.plan.notes.append(
                 f"Warning: {CA} cannot certify the name {host.address}. To reach its HTTPS port, "
-                f"use -tls-server-name={substitute}, or run `lictor operator rotate agent-ca` "
-                "after -finish."
+                f"use -tls-server-name={shell.quote(substitute)}, or run "
+                "`lictor operator rotate agent-ca` after -finish."
             )
         spec = tls_certs.CertificateSpec(
             names=[

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from math import inf
@@ -19,6 +18,7 @@ from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
+from lictor.shell import command_line
 
 from .analysis import Decision
 from .step import Step
@@ -118,7 +118,7 @@ class Output:
         if result.code == "too-little-traffic":
             echo(SWITCH_ADVICE, err=True)
         if result.outcome == "stopped" and result.is_abortable:
-            abort = f"lictor rollout {shlex.quote(self._service)} -abort"
+            abort = command_line("lictor rollout {} -abort", self._service)
             echo(f'The weights were not restored. "{abort}" ends an unfinished rollout.', err=True)
 
     def _warning(self, result: Result) -> str:

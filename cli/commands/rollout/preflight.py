@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 
 import msgspec
@@ -24,6 +23,7 @@ from lictor.connect.traffic.breakdown import Breakdown
 from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 from lictor.plurals import counted
 from lictor.process.errors import Failure
+from lictor.shell import command_line
 
 from . import weights
 from .analysis import MIN_BAD
@@ -92,7 +92,7 @@ def require_resumable(
             "End that one with -abort, which keeps these weights.",
         )
     if (old or state.old, new, steps or state.steps) != (state.old, state.new, state.steps):
-        flags = f"-to={shlex.quote(version)} -steps={','.join(map(str, state.steps))}"
+        flags = command_line("-to={} -steps={}", version, ",".join(map(str, state.steps)))
         raise Failure(
             f"Error: another rollout of {splitter.name} is at {state.step}%",
             f"Resume it with {flags}, or undo it with -abort.",
@@ -153,10 +153,8 @@ def check_abort(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState)
     problem = f"{release.label(resolver, state.old)} has no healthy instance to go back to"
     if state.old not in release.generated(resolver):
         return [problem]
-    new = shlex.quote(release.label(resolver, state.new))
-    raise Failure(
-        f"Error: {problem}", f"Start one, or finish the rollout with -to={new} -steps=100."
-    )
+    flags = command_line("-to={} -steps=100", release.label(resolver, state.new))
+    raise Failure(f"Error: {problem}", f"Start one, or finish the rollout with {flags}.")
 
 
 def _check_datacenters(

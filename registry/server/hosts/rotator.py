@@ -28,6 +28,7 @@ from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.commands.hosts.lookup import require_managed, trust_of
 from lictor.registry.state.store import ONLY
 from lictor.runtime.interfaces import Runtime
+from lictor.shell import command_line
 
 log = structlog.get_logger("leader")
 
@@ -89,9 +90,9 @@ class Rotator:
         if running is None:
             await self._store(self._begun(current, secret, forced=forced), origin)
         elif running.secret != secret:
+            rotate = command_line("lictor operator rotate {}", running.secret)
             raise Refused(
-                "another rotation is in progress; finish it first, with "
-                f"`lictor operator rotate {running.secret}`",
+                f"another rotation is in progress; finish it first, with `{rotate}`",
                 code=ErrorCode.CONFLICT,
             )
         elif forced and not running.forced:

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from shlex import quote
 from typing import Final, NamedTuple
 
 import msgspec
 
+from lictor import shell
 from lictor.connect.traffic.latency import FINE_BOUNDS, fine_percentile
 from lictor.connect.traffic.paths import OTHER, ROW_LIMITS, PathCount, PathKey, PathRow, PathTraffic
 from lictor.connect.traffic.telemetry import ProxyReport, success_rate
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.limits.shared_table import SharedTable
 from lictor.registry.limits.shares import Owner
+from lictor.shell import command_line
 
 from .breakdown import MAX_TOTAL
 from .table import SLOT, WINDOW, SeriesKey, per_second
@@ -27,17 +28,16 @@ MAX_ROWS: Final = 20_000
 MAX_SERVICES: Final = 10_000
 
 ONLY_TCP: Final = (
-    "Only TCP connections to {0} were seen in the last minute. Requests are counted once its "
-    "protocol is declared, as by `lictor connect set-protocol {0} http`. For grpc and http2, its "
-    "sidecars must be Envoys."
+    "Only TCP connections to {service} were seen in the last minute. Requests are counted once its "
+    "protocol is declared, as by `{command}`. For grpc and http2, its sidecars must be Envoys."
 )
 NO_REQUESTS: Final = (
-    "No sidecar of {0} has received a request in the last minute. "
-    "`lictor connect stat {0}` also counts calls that reach no sidecar."
+    "No sidecar of {service} has received a request in the last minute. "
+    "`{command}` also counts calls that reach no sidecar."
 )
 HAS_OTHER: Final = (
     "The row * has the other requests: there are too many paths, theirs is invalid or too long, or "
-    "a sidecar is of an older release. `lictor connect tap {0}` shows them."
+    "a sidecar is of an older release. `{command}` shows them."
 )
 
 _COUNTS: Final = msgspec.msgpack.Decoder(list[int])
@@ -149,12 +149,13 @@ def summarize_paths(
             rows.append(_figures(key, counts, rate, recent))
     rows.sort(key=lambda row: (-row.failures, -row.requests, row.path, row.method))
     if not rows and any(key[1:3] == (service, "tcp") for key in metered(edges)):
-        note = ONLY_TCP
+        note, command = ONLY_TCP, command_line("lictor connect set-protocol {} http", service)
     elif any((row.method, row.path) == OTHER for row in rows):
-        note = HAS_OTHER
+        note, command = HAS_OTHER, command_line("lictor connect tap {}", service)
     else:
-        note = "" if rows else NO_REQUESTS
-    return PathTraffic(window=WINDOW, rows=tuple(rows), note=note.format(quote(service)))
+        note, command = "" if rows else NO_REQUESTS, command_line("lictor connect stat {}", service)
+    note = note.format(service=shell.quote(service), command=command)
+    return PathTraffic(window=WINDOW, rows=tuple(rows), note=note)
 
 
 def _figures(key: PathKey, counts: list[int], rate: float, slots: Sequence[_Slot]) -> PathRow:

@@ -12,9 +12,11 @@ from playwright.sync_api import expect
 from support.browser import HOSTILE, NARROW, new_tab
 from support.demo_cluster import AS_INIT, demo_cluster
 from support.polling import wait_for
+from support.shells import NAMES, words_of
 from support.soak import sample
 
 from lictor.cli.demo.load import light_load
+from lictor.shell import command_line
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
@@ -151,6 +153,33 @@ def test_a_page_has_an_address_and_is_accessible(shared_tab, name):
     shared_tab.audit(name, dark=name in sample(PAGES, 3))
     shared_tab.go("no-such-page")  # its blocking queries end
     assert shared_tab.problems == []
+
+
+def test_the_ui_and_the_server_suggest_the_same_words(tab):
+    tab.open("no-such-page")
+    built = tab.page.evaluate(
+        """async (names) => {
+          const main = document.querySelector("script[type=module]").src;
+          const { lictor } = await import(new URL("core/shell.js", main));
+          return names.map((name) => lictor("kv put", { token: name }, name, name));
+        }""",
+        NAMES,
+    )
+    expected = [command_line("lictor kv put -token={} {} {}", *[name] * 3) for name in NAMES]
+    assert words_of(built) == words_of(expected)
+
+
+def test_the_doctor_page_shows_commands_whole_and_names_escaped(tab, demo):
+    name = "two  `words`\u202e"
+    command = command_line("lictor intention explain {} web", name)
+    finding = {"Subject": name, "Cause": f"{name} fails", "Fix": f"For a`b, run `{command}`."}
+    check = demo.get("lictor/doctor")["Checks"][0] | {"Status": "error", "Findings": [finding]}
+    tab.page.route("**/v1/lictor/doctor*", lambda route: route.fulfill(json={"Checks": [check]}))
+    tab.open("doctor")
+    shown = tab.main.locator(".finding")
+    assert shown.locator(".mono").last.inner_text() == command
+    assert shown.inner_text().count("\\u202e") == 2
+    assert "\u202e" not in shown.inner_text()
 
 
 @pytest.mark.release

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from support import doctor_faults
 from support.polling import eventually
 from support.proxy_reports import received, sent
+from support.shells import words_of
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
@@ -197,6 +198,17 @@ async def test_failing_calls_name_a_denied_call_of_their_destination(cluster):
     (found,) = await finds(cluster, "traffic-failing")
     assert found["Subject"] == "front => web"
     assert "intention explain web store" in found["Fix"]
+
+
+@simulated(1, **SAFE, default_intention_policy="deny")
+async def test_advice_has_each_name_as_one_word(cluster):
+    names = ["db$(touch${IFS}MARK)", "order service", "a`id`b", "-deny"]
+    await register(cluster, "shop", *names)
+    found = (await findings(cluster))["upstream-denied"]
+    commands = words_of(each["Fix"].split("`")[1] for each in found)
+    start = ["lictor", "intention", "create", "-replace"]
+    expected = [[*start, "shop", name] for name in names[:-1]] + [[*start, "--", "shop", "-deny"]]
+    assert sorted(commands) == sorted(expected)
 
 
 @simulated(1, **SAFE, default_intention_policy="deny")

@@ -1,7 +1,7 @@
 /** Small marks: badges, health, tags and times. A color always comes with an icon or a word. */
 
 import { h } from "../core/dom.js";
-import { fromNow, NONE, number } from "../core/format.js";
+import { fromNow, NONE, number, visible } from "../core/format.js";
 import { icon } from "./icons.js";
 
 /** @typedef {{passing: number, warning: number, critical: number}} Counts */
@@ -97,8 +97,10 @@ export const mono = (text) => h("span", { class: "mono" }, text);
 export const address = (text) => h("span", { class: text.length > 48 ? "mono" : "mono unbroken" }, text);
 
 /**
- * A server's text with a full stop, and with its parts in backticks as code.
+ * A server's text with a full stop, and with its parts in backticks as code. A backtick inside a word is part of a name.
  * @param {string} text
  */
 export const sentence = (text) =>
-  (/[.!?…]$/.test(text) ? text : `${text}.`).split(/`([^`]*)`/).map((part, index) => (index % 2 ? mono(part) : part));
+  visible(/[.!?…]$/.test(text) ? text : `${text}.`)
+    .split(/(?<=^|[ (])`([^`]*)`(?=$|[ .,:;!?)])/)
+    .map((part, index) => (index % 2 ? h("span", { class: "mono verbatim" }, part) : part));

@@ -5,14 +5,15 @@ import { datacenter, fitsInURL } from "./location.js";
 import { settings } from "./session.js";
 
 /** Characters that a terminal would act on or hide. */
-const UNPRINTABLE = /(?!\n)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u;
+const UNPRINTABLE = /(?![\n ])[\p{C}\p{Z}]/u;
 
 /**
- * `word` as one argument, for bash and zsh.
+ * `word` as one argument, for bash and zsh. As `lictor.shell.quote`, but line breaks and backticks stay readable.
  * @param {string} word
  */
 export function quote(word) {
   if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
+  if (word.includes("\0")) return quote(word.replaceAll("\0", "\\x00")); // a shell would cut the word there
   if (!UNPRINTABLE.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = [...word].map((character) =>
     UNPRINTABLE.test(character) || "'\\!".includes(character)
@@ -36,7 +37,7 @@ export function lictor(command, flags, ...args) {
     if (value === false || value === null || value === undefined) return [];
     return [value].flat().map((each) => `-${name}=${quote(String(each))}`);
   });
-  const end = args.length && /^-./.test(args[0]) ? ["--"] : [];
+  const end = args.length && /^-./s.test(args[0]) ? ["--"] : [];
   return ["lictor", command, ...options, ...end, ...args.map(quote)].join(" ");
 }
 

@@ -5,7 +5,7 @@ import { commandBlock } from "../components/form.js";
 import { live } from "../components/live.js";
 import { figures, heading, section } from "../components/page.js";
 import { h } from "../core/dom.js";
-import { count } from "../core/format.js";
+import { count, visible } from "../core/format.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { serviceLink } from "./services.js";
@@ -20,7 +20,10 @@ const TONES = { error: "bad", warning: "warn", ok: "good", skipped: "plain" };
  */
 function subject(check, finding) {
   const services = servicesIn(check, finding);
-  return endsOf(finding).map((name, index) => [index > 0 && " → ", services.includes(name) ? serviceLink(name) : name]);
+  return endsOf(finding).map((name, index) => [
+    index > 0 && " → ",
+    services.includes(name) ? serviceLink(name) : visible(name),
+  ]);
 }
 
 /** @param {DoctorCheck} check */
@@ -35,7 +38,7 @@ function item(check) {
       h("span", {}, badge(Status, TONES[Status]), " ", Fault ?? Title),
       h("span", { class: "muted" }, mono(Code)),
     ),
-    Reason && h("p", { class: "hint" }, Reason),
+    Reason && h("p", { class: "hint" }, visible(Reason)),
     Findings.map((finding) =>
       h(
         "div",

@@ -6,7 +6,7 @@ import { heading, link } from "../components/page.js";
 import { empty, notice } from "../components/states.js";
 import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
 import { h } from "../core/dom.js";
-import { count, duration, NONE, number, rate } from "../core/format.js";
+import { count, duration, NONE, number, rate, visible } from "../core/format.js";
 import { to } from "../core/location.js";
 import { settings } from "../core/session.js";
 import * as sources from "../core/sources.js";
@@ -20,7 +20,7 @@ import { connections, isTCP } from "./topology/traffic.js";
 const MAX_ADVICE = 3;
 
 /** @param {string} name */
-export const serviceLink = (name) => link(name, to(["services", name]));
+export const serviceLink = (name) => link(visible(name), to(["services", name]));
 
 /**
  * @param {string} node
