@@ -42,7 +42,7 @@ RUN python3 -c 'import sys, tomllib; it = tomllib.load(sys.stdin.buffer)["projec
     && if [ -n "$added" ]; then apt-get purge --yes --auto-remove $added && rm -rf /var/lib/apt/lists/*; fi
 # Named paths only: a checkout may also hold keys, tokens and snapshots.
 COPY LICENSE README.md setup.py ./
-COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/mesh-agent.sh deploy/secure-compose.sh deploy/
+COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/mesh-agent.sh deploy/mesh-ready.py deploy/secure-compose.sh deploy/
 COPY cli cli
 COPY connect connect
 COPY dns dns
@@ -57,11 +57,12 @@ COPY CHANGES.md LICENSE README.md /usr/share/doc/lictor/
 COPY docs /usr/share/doc/lictor/docs
 COPY deploy/package/notices /usr/share/doc/lictor/licenses/notices
 
-# The real command leaves the PATH, and the entry point takes its names.
+# The real command leaves the PATH, and the entry point takes its names. COPY has kept the modes of the checkout.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \
     && install -D "$script" /usr/local/libexec/lictor/lictor \
     && sed '1s/$/ -E/; s/lictor\.cli\.entry/lictor.cli.image.main/' "$script" >$bin/lictor-entrypoint \
-    && chmod 0755 $bin/lictor-entrypoint deploy/docker-entrypoint.sh \
+    && chmod 0755 $bin/lictor-entrypoint deploy deploy/* \
+    && chmod -R a+rX /usr/share/doc/lictor \
     && rm "$script" \
     && ln -s lictor-entrypoint $bin/lictor \
     && ln -s lictor-entrypoint $bin/consul \

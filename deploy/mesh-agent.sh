@@ -28,6 +28,28 @@ acl {
 }
 END
 
+# report ID STATUS NOTES: an instance of the sync's service, whose notes the doctor and the UI show.
+report() {
+    cat >>/data/mesh.hcl <<END
+services {
+  id    = "$1"
+  name  = "lictor-docker-mesh"
+  token = "$(cat /data/management.token)"
+  check { id = "$1" name = "Containers get sidecars" ttl = "87600h" status = "$2" notes = "$3" }
+}
+END
+}
+
+# The sync removes this instance, so it stays if the sync never starts.
+report lictor-docker-mesh critical ""
+
+# The published port leads through the network that has the default route.
+gateway=$(echo "${LICTOR_NET:-}" | { IFS=. read -r a b c; printf '..%02X%02X%02X' "${c:-0}" "${b:-0}" "${a:-0}"; })
+if grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:space:]]$gateway" /proc/net/route; then
+    report lictor-docker-mesh-route warning "lictor: the UI's port leads through the applications' network, where they can read \
+a browser's token: give the network admin-lictor enable_ipv6 too"
+fi
+
 policy() {
     lictor acl policy create -name="$1" -rules="$2 node_prefix \"\" { policy = \"read\" }" ||
         lictor acl policy read -name="$1"

@@ -10,6 +10,7 @@ services:
     environment:
       LICTOR_CONTROL_SOCKET: /run/lictor/socket
       LICTOR_HTTP_TOKEN_FILE: /data/management.token
+      LICTOR_NET: ${LICTOR_NET:-10.86.0}
     ports: ["127.0.0.1:${LICTOR_PORT:-8500}:8500"]
     volumes: ["lictor-data:/data", "lictor-run:/run/lictor"]
     networks:
@@ -21,17 +22,23 @@ services:
     image: *image
     pull_policy: never
     restart: unless-stopped
-    command: sync docker -mesh -project=${COMPOSE_PROJECT_NAME} -network=${COMPOSE_PROJECT_NAME}_default -data-dir=/run/lictor/sync
+    command: sync docker -mesh -project=${COMPOSE_PROJECT_NAME} -network=${COMPOSE_PROJECT_NAME}_default -data-dir=/run/lictor/sync -listen=127.0.0.1:8080
     user: root # the image's own user may not open the engine's socket
+    userns_mode: host # nor may a remapped root
     network_mode: none
     environment:
       LICTOR_HTTP_ADDR: unix:///run/lictor/socket.http
       LICTOR_HTTP_TOKEN_FILE: /run/lictor/sync.token
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock", "lictor-run:/run/lictor"]
+    volumes: ["${LICTOR_DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock", "lictor-run:/run/lictor"]
+    healthcheck: # `up --wait` fails while a labelled container is open
+      test: [CMD, python3, -IS, /usr/src/lictor/deploy/mesh-ready.py]
+      interval: 5s
+      start_period: 30s
     depends_on: [lictor]
 
 networks:
   # A published port leads to the first network by name. So no application can read a browser's token.
+  # A network with IPv6 goes first, which mesh-agent.sh reports.
   admin-lictor:
   # `dns:` takes only a fixed address.
   default:

@@ -6,8 +6,8 @@ A write never waits for a plan. Afterwards its undo is planned: what that would 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Final, Self
 
@@ -18,6 +18,8 @@ from lictor.client.core.response import Response
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.base import ANSWER_TIMEOUT
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.intentions.gaps import ALL, SYNC, Gap
+from lictor.connect.records import DOCKER_MESH_SERVICE
 from lictor.error_codes import ErrorCode
 from lictor.plurals import counted
 from lictor.process.terminal import echo
@@ -44,6 +46,12 @@ EFFECTS: Final = {
 
 Draft = Mapping[str, Mapping[str, Any] | None]
 """Entries by destination; ``None`` where there is none."""
+
+
+class _Check(msgspec.Struct, frozen=True, rename="pascal"):
+    node: str
+    status: str
+    notes: str = ""
 
 
 class Verdict(msgspec.Struct, frozen=True, rename="pascal"):
@@ -160,6 +168,8 @@ def warn_of_denials(
     """Print the calls that a write has denied by replacing ``other``, or that ``other`` would."""
     if not other:
         return
+    if is_written:
+        _warn_of_gaps(agent, other)
     try:
         current = HTTPClient(replace(agent.settings, stale=False))
         plan = request_plan(current, other, LIVE, CHECK_TIMEOUT).decode(Plan)
@@ -198,7 +208,27 @@ def warning_of_denials(
     if failure is None:
         warn_of_denials(agent, before)
     else:
+        _warn_of_gaps(agent, [name])
         _warn_unchecked(failure)
+
+
+def _warn_of_gaps(agent: HTTPClient, services: Collection[str]) -> None:
+    """Print where a Docker mesh does not enforce the intentions of ``services``."""
+    checks: list[_Check] = []
+    with suppress(AgentError):  # the check against live traffic says that it has failed
+        response = agent.get(f"/v1/health/checks/{DOCKER_MESH_SERVICE}", timeout=READ_TIMEOUT)
+        checks = response.decode(list[_Check])
+    names, lines = {*(each.lower() for each in services), ALL}, []
+    for check in checks:
+        if check.status == "critical":
+            cause = "the Docker sync does not report, so they may be open"
+            lines.append(f"{Gap(SYNC, ALL, cause).reason} ({check.node})")
+            continue
+        gaps = filter(None, map(Gap.parse, check.notes.splitlines()))
+        own = (it for it in gaps if "*" in names or it.service.lower() in names)
+        lines += (f"{it.reason} ({it.subject} on {check.node})" for it in own)
+    for line in lines[:MAX_WARNINGS]:
+        echo(f"Warning: {line}", err=True)
 
 
 def _warn_unchecked(error: AgentError) -> None:

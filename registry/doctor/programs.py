@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from lictor.connect.intentions.gaps import Gap
 from lictor.connect.records import (
     DOCKER_MESH_SERVICE,
     KEYS_REFUSED_NOTE,
@@ -21,7 +22,7 @@ from lictor.shell import command_line
 
 from .calls import PROXY, ListedEntries
 from .cluster import first_names, require_all_agents
-from .facts import Facts, Finding, Skipped, Unknown, known, warning
+from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 
 MAX_NOTES: Final = 256
 """Characters of a check's notes that are read."""
@@ -117,7 +118,7 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
                 deregister = command_line("lictor services deregister -id={}", it.service.id)
                 yield warning(
                     it.node.name,
-                    "its Docker sync has stopped reporting, so a container that starts there may "
+                    "its Docker sync does not report, so a container that starts there may "
                     "get no sidecar, and keep its ports open",
                     "Start `lictor sync docker -mesh`, or read its log. If it is gone for good, "
                     f"run `{deregister}` on that host.",
@@ -125,8 +126,9 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
             elif check.status == "warning":
                 for line in metered(check.notes.splitlines()):
                     container, _, reason = line.partition(": ")
+                    finding = error if Gap.parse(line) else warning
                     fix = "See docs/reference/docker.md#the-mesh."
-                    yield warning(f"{container} on {it.node.name}", reason, fix)
+                    yield finding(f"{container} on {it.node.name}", reason, fix)
 
 
 def _programs(facts: Facts) -> Iterator[tuple[str, str, str]]:

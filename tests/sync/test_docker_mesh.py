@@ -9,34 +9,39 @@ import msgspec
 import pytest
 from support.fake_docker import container
 
+from lictor.client.errors import BadConnectionSettings
 from lictor.connect.firewall.connections import TcpSocket
+from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.proxy.policy.transparent import Destination, Destinations
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.container.instance import application_host, neighbors_of
 from lictor.run.container.proxies import calls_unready_neighbor
-from lictor.sync.docker.containers import Config, Container, Listing
+from lictor.sync.docker.containers import Config, Container, Image, Listing
 from lictor.sync.docker.mesh import Mesh
 from lictor.sync.docker.mesh_folder import Folder
 from lictor.sync.docker.mesh_plan import OWNER, SUFFIX, Sidecars, Template
 from lictor.sync.docker.mesh_report import MeshReport
 from lictor.sync.docker.observer import Observer
 from lictor.sync.docker.options import Options
-from lictor.sync.docker.plan import AgentState, plan
-from lictor.sync.docker.sidecar_settings import Table
+from lictor.sync.docker.plan import AgentState, Check, plan
+from lictor.sync.docker.sidecar_settings import CLOSED, Table
 from lictor.sync.errors import EngineError
 
-TEMPLATE = Template("image", "/agent", "socket", "/sync")
+TEMPLATE = Template("image", "/agent", "socket", "/sync", "lictor")
 TCP = {"mesh": "tcp"}
 
 
-def app(name, lictor=TCP, at="a:2", ports=None, project="shop", start="1", **fields):
+def app(
+    name, lictor=TCP, at="a:2", ports=None, project="shop", start="1", by_compose=True, **fields
+):
     """``at`` has a network and the last number of the address in it, for each network."""
     networks = {
         it[0]: {"NetworkID": it[0], "IPAddress": f"10.0.{ord(it[0])}.{it[2:]}", "EndpointID": start}
         for it in at.split()
     }
     labels = {"com.docker.compose.project": project, "com.docker.compose.service": name[:-2]}
+    labels |= {"com.docker.compose.config-hash": "1"} if by_compose else {}
     ports = {80: 0} if ports is None else ports
     entry = container(name, lictor, labels=labels, ports=ports, **fields)
     return msgspec.convert(entry | {"NetworkSettings": {"Networks": networks}}, Container)
@@ -44,7 +49,7 @@ def app(name, lictor=TCP, at="a:2", ports=None, project="shop", start="1", **fie
 
 def listing(containers):
     ports = {it.id: {f"{each.private_port}/tcp": {} for each in it.ports} for it in containers}
-    configs = {id_: Config(exposed_ports=it) for id_, it in ports.items()}
+    configs = {id_: Config(image="app", exposed_ports=it) for id_, it in ports.items()}
     return Listing(list(containers), configs, set(), {})
 
 
@@ -95,14 +100,36 @@ def test_an_image_grants_itself_nothing(label):
     key, value = label.split("=")
     found = desired(app("web-1", TCP | {key: value}), image={f"lictor.{key}": value})
     assert [(it.name, it.public) for it in found.settings.values()] == [("", ())]
-    found = desired(app("web-1"), image={"com.docker.compose.service": "web"})
+    found = desired(app("web-1", by_compose=False), image={"com.docker.compose.service": "web"})
     assert [it.name for it in found.settings.values()] == ["web-1"]
 
 
 @pytest.mark.parametrize("mode", ["host", "container:other"])
 def test_a_shared_network_gets_no_rules(mode):
     found = desired(app("web-1", HostConfig={"NetworkMode": mode}))
-    assert (found.settings, len(found.problems)) == ({}, 1)
+    assert (found.settings, [it.service for it in found.gaps]) == ({}, ["web"])
+
+
+@pytest.mark.parametrize("by_compose", [False, True])
+def test_a_project_that_only_the_image_names_keeps_no_container_out(by_compose):
+    web = app("web-1", project="blog", by_compose=by_compose)
+    image = {key: it for key, it in web.labels.items() if "compose" in key}
+    found = desired(web, image=image, project="shop", network="a")
+    assert [it.name for it in found.settings.values()] == ["web-1"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "fails"),
+    [
+        ({"Health": {"Status": "unhealthy"}}, True),
+        ({"Health": {"Status": "starting"}}, True),
+        ({"Health": "unhealthy"}, True),
+        ({"Health": {"Status": "healthy", "FailingStreak": 0}}, False),
+        ({"Health": {"Status": "none"}}, False),
+    ],
+)
+def test_health_is_also_read_from_its_own_field(fields, fails):
+    assert bool(app("web-1", **fields).failure(is_stopping=False)) == fails
 
 
 @pytest.mark.parametrize(("mesh", "problems"), [(False, 1), (True, 0)])
@@ -186,14 +213,22 @@ class Engine:
 
     def __init__(self, folder):
         self.apps, self.others, self.started, self.error = [], {}, 0, None
-        self.folder = Folder(folder)
+        self.folder, self.time, self.output = Folder(folder), 0.0, CLOSED
+        self.images = {"image": {}, "": {}}
+        self.token = Mock(return_value="secret")
         self.restart_sync()
 
     def restart_sync(self):
-        observer = Observer(self, float)
+        observer = Observer(self, lambda: self.time)
         observer.listing = lambda **_: listing(self.apps)
-        given = {"template": lambda: TEMPLATE, "connect": lambda: self, "token": lambda: "secret"}
-        self.mesh = Mesh(observer, Options(), self.folder, now=count(0, 5).__next__, **given)
+        given = {"template": lambda: TEMPLATE, "connect": lambda: self, "token": self.token}
+        self.mesh = Mesh(
+            observer,
+            Options(project="shop", network="a"),
+            self.folder,
+            now=count(0, 5).__next__,
+            **given,
+        )
 
     def sync(self):
         for _ in range(2):
@@ -201,16 +236,31 @@ class Engine:
                 self.mesh.sync(executor)
         return self.started, sorted(self.others)
 
-    def labelled(self, _):
-        return list(self.others.values())
+    def names(self):
+        """The identities that the sidecars have."""
+        self.sync()
+        return [it.removesuffix("-sidecar-proxy")[:-13] for it in self.mesh.status.proxies]
 
-    def image_labels(self, _):
-        return {}
+    def gaps(self):
+        self.sync()
+        return [it.service for it in self.mesh.status.gaps]
+
+    def labelled(self, label):
+        return list(self.others.values()) if label == OWNER else self.apps
+
+    def image(self, name):
+        if name not in self.images:
+            return None
+        return msgspec.convert({"Id": name, "Config": {"Labels": self.images[name]}}, Image)
+
+    def log(self, _):
+        return self.output
 
     def start(self, name, config):
         if self.error:
             raise self.error
         assert name not in self.others
+        assert config.get("Image", "image") in self.images
         assert "secret" not in str(config)
         self.started += 1
         self.others[name] = msgspec.convert(container(name) | config | {"Id": name}, Container)
@@ -226,9 +276,9 @@ def test_a_sidecar_follows_its_container_and_outlasts_the_sync(tmp_path):
     engine, names = Engine(tmp_path), [f"web-1{SUFFIX}"]
     engine.apps, engine.error = [app("web-1")], EngineError(500, "full")
     assert engine.sync() == (0, [])
-    assert [it.subject for it in engine.mesh.status.problems] == ["web-1"]
+    assert engine.gaps() == ["web"]
     engine.error = None
-    assert (engine.sync(), engine.mesh.status.problems) == ((1, names), [])
+    assert (engine.sync(), engine.gaps(), engine.mesh.status.problems) == ((1, names), [], [])
     engine.restart_sync()
     assert engine.sync() == (1, names)
     engine.apps = [app("web-1", start="2")]
@@ -255,3 +305,90 @@ def test_only_its_own_sidecars_are_removed(tmp_path):
     engine.apps = [app("web-1")]
     assert engine.sync() == (2, ["poser", f"web-1{SUFFIX}"])
     assert len(engine.mesh.status.problems) == 1
+
+
+@pytest.fixture
+def engine(tmp_path):
+    engine = Engine(tmp_path / "data")
+    engine.apps = [app("web-1")]
+    return engine
+
+
+def test_after_a_build_new_sidecars_get_the_new_image_and_running_ones_stay(engine):
+    engine.sync()
+    engine.images = {"lictor": {}}
+    engine.apps.append(app("db-1", at="a:3"))
+    assert (engine.sync()[0], engine.gaps()) == (2, [])
+
+
+def test_without_an_image_closed_containers_stay_closed_and_new_ones_are_reported(engine):
+    engine.sync()
+    del engine.images["image"]
+    engine.apps.append(app("db-1", at="a:3"))
+    assert (engine.sync(), engine.gaps()) == ((1, [f"web-1{SUFFIX}"]), [ALL, "db"])
+
+
+@pytest.mark.parametrize("is_remembered", [True, False])
+@pytest.mark.parametrize(("inherited", "names"), [({"lictor.service": "bank"}, []), ({}, ["bank"])])
+def test_a_rebuilt_image_grants_what_it_did_before(engine, is_remembered, inherited, names):
+    engine.apps, engine.images[""] = [app("web-1", TCP | {"service": "bank"})], inherited
+    if is_remembered:
+        assert engine.names() == names
+    del engine.images[""]
+    engine.images["app"] = {} if is_remembered else inherited
+    engine.restart_sync()
+    assert engine.names() == names
+
+
+def test_labels_of_unknown_origin_only_close_the_ports(engine):
+    engine.apps = [app("web-1", TCP | {"public": "80", "ignore": "true"})]
+    del engine.images[""]
+    assert (engine.names(), engine.started, len(engine.mesh.status.problems)) == ([], 1, 1)
+
+
+def test_ports_are_closed_without_a_token_and_the_last_token_stays(engine):
+    engine.token.side_effect = BadConnectionSettings("no file")
+    assert (engine.sync()[0], (engine.folder.path / "token").read_text()) == (1, "")
+    engine.token.side_effect = ["secret", *[BadConnectionSettings("no file")] * 3]
+    engine.sync()
+    assert (engine.folder.path / "token").read_text() == "secret"
+
+
+def test_ports_are_closed_although_the_folder_cannot_be_written(engine, tmp_path):
+    (tmp_path / "data").touch()
+    assert (engine.sync()[0], engine.gaps(), len(engine.mesh.status.problems)) == (1, [], 1)
+
+
+@pytest.mark.parametrize(("output", "at_once"), [("Error: no nftables\n", ["web"]), ("", [])])
+def test_a_sidecar_that_does_not_close_the_ports_is_a_gap(engine, output, at_once):
+    engine.output = output
+    assert engine.gaps() == at_once
+    engine.time = 10
+    assert engine.gaps() == ["web"]
+    assert output.strip() in engine.mesh.status.gaps[0].cause
+    engine.output = CLOSED
+    assert engine.gaps() == []
+
+
+def test_a_labelled_container_that_no_sync_claims_is_a_gap(engine):
+    engine.apps = [app("web-1", project="blog")]
+    engine.sync()
+    engine.time = 10
+    assert engine.gaps() == ["web"]
+    joined = {"HostConfig": {"NetworkMode": "container:x"}}
+    engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
+    assert engine.gaps() == []
+
+
+def test_a_sync_reports_before_it_has_reached_its_engine(engine):
+    client = Mock()
+    report = MeshReport(client, engine.mesh, float)
+    engine.mesh.failure = "permission denied"
+    report.send(AgentState({}, {}, ""), [])
+    first = client.http.put.call_args.kwargs["body"]
+    assert Gap.parse(first["Check"]["Notes"])[1:] == (ALL, "permission denied")
+    engine.mesh.failure = ""
+    engine.sync()
+    report.send(AgentState({}, {first["ID"]: Check("warning")}, ""), [])
+    client.agent.deregister.assert_called_once_with(first["ID"])
+    assert client.http.put.call_args.kwargs["body"]["Check"]["Status"] == "passing"

@@ -31,6 +31,10 @@ class EngineError(SyncError):
         self.status = status
 
 
+class DeadSocket(SyncError):
+    """Docker has replaced the socket that is mounted, so only a restart of the sync helps."""
+
+
 class Problem(NamedTuple):
     """Why ``subject``, or a part of it, is not synced."""
 

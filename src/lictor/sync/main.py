@@ -31,7 +31,11 @@ def run_kubernetes_sync(
 ) -> None:
     """Sync until a signal ends it. ``flags`` are those of ``started``. Raises Failure."""
     now, health = time.monotonic, Health()  # noqa: TID251  (an entry point)
-    with started(settings, Options, **flags) as (client, options, address), ExitStack() as stack:
+    with (
+        started(settings, Options, **flags) as (new_client, options, address),
+        ExitStack() as stack,
+    ):
+        client = new_client()
         if consul_write_interval is not None and not dry_run:
             log.warning("-consul-write-interval is ignored: each change is written at once")
         if dry_run:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any, TypeVar
 
 from typing_extensions import override
@@ -41,8 +41,8 @@ def started(
     log_level: str,
     log_json: bool,
     **flags: Any,
-) -> Iterator[tuple[Client, T, tuple[str, int] | None]]:
-    """A client, the parsed ``flags`` and the address of ``listen``.
+) -> Iterator[tuple[Callable[[], Client], T, tuple[str, int] | None]]:
+    """A function that opens a client, the parsed ``flags`` and the address of ``listen``.
 
     Raises:
         Failure: a flag is invalid, or the block raised SyncError or ClientError.
@@ -60,7 +60,11 @@ def started(
     logger.setLevel(logging.INFO)
     connection = {name: getattr(settings, name) for name in ClientOptions.__optional_keys__}
     try:
-        with Client(settings.address, **connection) as client:
-            yield client, options, address
+        with ExitStack() as stack:
+            yield (
+                lambda: stack.enter_context(Client(settings.address, **connection)),
+                options,
+                address,
+            )
     except (SyncError, ClientError) as error:
         raise Failure(f"Error: {error}") from error

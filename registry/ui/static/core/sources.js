@@ -221,6 +221,15 @@ export const findings = {
   },
 };
 
+/** @type {Source<(Check & {Node: string})[]>} Unlike the doctor, these need no operator's token. */
+export const dockerSyncs = {
+  path: "health/checks/lictor-docker-mesh",
+  poll: 5,
+  needs: "service:read and node:read",
+  background: true,
+  fallback: [],
+};
+
 /** @type {Source<{Datacenters: DatacenterStatus[]}>} */
 export const federation = { path: "lictor/datacenters", poll: 5, needs: "operator:read" };
 

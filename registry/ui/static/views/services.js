@@ -11,7 +11,7 @@ import { to } from "../core/location.js";
 import { settings } from "../core/session.js";
 import * as sources from "../core/sources.js";
 import { newLeaderHint, noFigures, omittedHint, problemList, success } from "./status/header.js";
-import { protocolProblem } from "./status/problems.js";
+import { dockerProblems, protocolProblem } from "./status/problems.js";
 import { healthyText, rank, rowsOf } from "./status/rows.js";
 import { connections, isTCP } from "./topology/traffic.js";
 
@@ -110,8 +110,14 @@ export function serviceList(signal) {
     toolbar("Search by name or tag", healthChoice()),
     live(
       signal,
-      [sources.services, { ...sources.figures, background: false }, sources.findings, sources.splitters],
-      (summaries, found, diagnosis, splitters) => {
+      [
+        sources.services,
+        { ...sources.figures, background: false },
+        sources.findings,
+        sources.splitters,
+        sources.dockerSyncs,
+      ],
+      (summaries, found, diagnosis, splitters, dockerSyncs) => {
         const traffic = found && "Services" in found ? found : null;
         const all = rowsOf(summaries, traffic, diagnosis, splitters);
         if (!all.length)
@@ -124,10 +130,12 @@ export function serviceList(signal) {
         );
         const shown = new Set(rows.map((row) => row.Name));
         const advice = (traffic?.Protocols ?? []).filter((each) => shown.has(each.Service)).flatMap(protocolProblem);
+        const docker = dockerProblems(dockerSyncs);
         return [
           h(
             "div",
             { class: "stack" },
+            docker.length > 0 && problemList(docker, MAX_ADVICE),
             hasMesh && found && ("code" in found ? noFigures(found) : newLeaderHint(found.Window)),
             advice.length > 0 &&
               problemList(

@@ -6,17 +6,13 @@ import os
 import signal
 import sys
 import time
-from typing import Final
 
 import msgspec
 
 from lictor.connect.firewall.kernel import FirewallError
-from lictor.sync.docker.sidecar_settings import Settings
+from lictor.sync.docker.sidecar_settings import LOG_TIME, Settings
 
 from .network import USER, capture
-
-LOG_TIME: Final = 30.0
-"""Seconds before an exit for an error, since the engine removes the log with the container."""
 
 
 def main() -> None:

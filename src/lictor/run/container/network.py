@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from lictor.connect.firewall import connections
 from lictor.connect.firewall.kernel import Nftables
 from lictor.connect.firewall.rules import container_inbound, container_outbound
-from lictor.sync.docker.sidecar_settings import SIDECAR_PORT, Settings
+from lictor.sync.docker.sidecar_settings import CLOSED, SIDECAR_PORT, Settings
 
 USER: Final = 60086
 """Its calls are not redirected. An application that takes this ID only meets closed ports."""
@@ -32,6 +32,7 @@ def capture(settings: Settings) -> Sockets | None:
     """``None`` if it only closes the ports. Raises FirewallError or OSError."""
     with closing(Nftables()) as firewall:
         _close_ports(firewall, settings)
+        sys.stderr.write(f"{CLOSED}\n")
         if not settings.name:
             return None
         sockets = Sockets([] if settings.needs_envoy else _listen_for_calls(), *_listen_for_dns())

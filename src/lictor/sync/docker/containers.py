@@ -61,12 +61,20 @@ class _HostConfig(_Object, frozen=True):
     network_mode: str = ""
 
 
+class _Health(_Object, frozen=True):
+    status: str = ""
+
+
 class Container(_Object, frozen=True):
     """An entry of the engine's list."""
 
     id: str
     state: str
     status: str = ""
+    health: _Health | str | None = None
+    """Podman has the result of a health check only here, and an older Docker only in ``status``."""
+    created: int = 0
+    """Seconds since the Unix epoch."""
     image_id: str = field(name="ImageID", default="")
     names: list[str] | None = None
     labels: dict[str, str] | None = None
@@ -92,6 +100,11 @@ class Container(_Object, frozen=True):
         return [(it.id, address) for it in networks for address in (it.ipv4, it.ipv6) if address]
 
     @property
+    def endpoints(self) -> list[str]:
+        """The IDs of its links to the networks. Each start of the container makes new ones."""
+        return sorted(it.endpoint_id for it in self.networks.values())
+
+    @property
     def own_labels(self) -> dict[str, str]:
         """Those that are meant for Lictor."""
         return {key: it for key, it in (self.labels or {}).items() if key.startswith("lictor.")}
@@ -101,6 +114,12 @@ class Container(_Object, frozen=True):
         """That of its service, unless a label has one."""
         in_swarm = (self.labels or {}).get("com.docker.swarm.service.name")
         return self.compose("service") or in_swarm or self.name
+
+    @property
+    def project(self) -> str:
+        """The Compose project that created it. An image that Compose built only has the label."""
+        is_created = any(map(self.compose, ("config-hash", "container-number", "oneoff")))
+        return self.compose("project") if is_created else ""
 
     def compose(self, key: str) -> str:
         """A label that Compose sets."""
@@ -112,9 +131,11 @@ class Container(_Object, frozen=True):
             return "The container is being stopped."
         if self.state != "running":
             return f"The container is {self.state}."
-        if self.status.endswith("starting)"):
+        health = self.health.status if isinstance(self.health, _Health) else self.health
+        if health == "starting" or self.status.endswith("starting)"):
             return "The container's health check has not passed yet."
-        return "The container is unhealthy." if self.status.endswith("(unhealthy)") else ""
+        is_unhealthy = health == "unhealthy" or self.status.endswith("(unhealthy)")
+        return "The container is unhealthy." if is_unhealthy else ""
 
 
 class Config(_Object, frozen=True):
@@ -145,6 +166,11 @@ class Image(_Object, frozen=True):
 
     id: str
     config: _ImageConfig | None = None
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels that its containers inherit."""
+        return (self.config and self.config.labels) or {}
 
 
 class Details(_Object, frozen=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -11,13 +12,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from lictor.sync.errors import EngineError, SyncError
+from lictor.sync.errors import DeadSocket, EngineError, SyncError
 
 from .containers import Container, Details, Image
 
 SOCKET: Final = Path("/var/run/docker.sock")
 TIMEOUT: Final = 5
 WRITE_TIMEOUT: Final = 60
+LOG_LINES: Final = 200
 _EVENTS: Final = {
     "type": ["container", "network"],
     "event": [
@@ -98,10 +100,10 @@ class Engine:
             raise EngineError(status, f"Docker at {self.address}: {_cause(error)}") from error
 
     def _require_live_socket(self) -> None:
-        """Raise SyncError if no retry can help: a mount keeps the file that it began with."""
+        """Raise DeadSocket if no retry can help: a mount keeps the file that it began with."""
         with suppress(OSError):
             if self.address.startswith("/") and Path(self.address).stat().st_nlink == 0:
-                raise SyncError(
+                raise DeadSocket(
                     f"Docker has deleted the socket that is mounted at {self.address}:"
                     " restart this container to mount the new one"
                 )
@@ -132,15 +134,18 @@ class Engine:
             return msgspec.convert(listed, list[Container])
 
     def image(self, name: str) -> Image | None:
-        """``None`` if the engine lacks it."""
+        """``None`` if the engine lacks it. A build can remove an image that is still in use."""
         with self._api() as api, suppress(self._sdk.errors.NotFound):
             return msgspec.convert(api.inspect_image(name), Image)
         return None
 
-    def image_labels(self, name: str) -> dict[str, str]:
-        """What containers inherit. Some engines drop an image that is still in use."""
-        image = self.image(name)
-        return (image.config.labels if image and image.config else None) or {}
+    def log(self, container_id: str) -> str | None:
+        """The last lines of a container's output; ``None`` if its log driver keeps none."""
+        with self._api() as api:
+            try:
+                return str(api.logs(container_id, tail=LOG_LINES).decode(errors="replace"))
+            except self._sdk.errors.APIError as error:
+                return None if error.status_code == 501 else ""  # else it is being removed
 
     def start(self, name: str, config: Mapping[str, Any]) -> None:
         """Create a container, and start it."""
@@ -169,6 +174,8 @@ def _cause(error: BaseException) -> str:
     inner: BaseException | None = error
     while inner is not None:
         if isinstance(inner, PermissionError):
+            if os.geteuid() == 0:
+                return "permission denied: with userns-remap, the sync needs userns_mode: host"
             return "permission denied: run as root, or in the group that owns the socket"
         if isinstance(inner, OSError) and inner.strerror and isinstance(inner.errno, int):
             return inner.strerror

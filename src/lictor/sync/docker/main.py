@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import cache, partial
@@ -12,12 +13,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from lictor.client import Client
+from lictor.client.errors import BadConnectionSettings
+from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.process.signals import until_interrupted
 from lictor.process.terminal import echo
 from lictor.sync.errors import SyncError
 from lictor.sync.startup import started
-from lictor.sync.term import log
+from lictor.sync.term import Retries, log
 
 from .engine import WRITE_TIMEOUT, Engine
 from .mesh import Mesh
@@ -30,32 +33,31 @@ from .worker import Worker
 DATA_DIR: Final = "/var/lib/lictor-sync-docker"
 MAX_STARTS: Final = 8
 """Sidecars that are started or removed at one time."""
+TOKEN_RETRY: Final = 0.2
 
 
 def run_docker_sync(
     settings: ConnectionSettings, *, dry_run: bool, image: str, data_dir: str, **flags: Any
 ) -> None:
     """Sync until a signal ends it. ``flags`` are those of ``started``. Raises Failure."""
-    with started(settings, Options, **flags) as (client, options, address), ExitStack() as stack:
+    with started(settings, Options, **flags) as (connect, options, address), ExitStack() as stack:
         engine = stack.enter_context(closing(Engine(os.environ)))
         if not (engine.is_local or options.network or options.host_address):
             raise SyncError("DOCKER_HOST names another host: set -host-address or -network")
         if (image or data_dir) and not options.mesh:
             raise SyncError("-image and -data-dir have no effect without -mesh")
         observer, now = Observer(engine, time.time), time.monotonic  # noqa: TID251  (an entry point)
-        mesh = _mesh(client, options, image, Path(data_dir or DATA_DIR)) if options.mesh else None
-        report = MeshReport(client, mesh, now) if mesh else None
-        worker = Worker(client, observer, options, now, report)
+        mesh = _mesh(settings, options, image, Path(data_dir or DATA_DIR)) if options.mesh else None
+
+        def new_worker(client: Client) -> Worker:
+            report = MeshReport(client, mesh, now) if mesh else None
+            return Worker(client, observer, options, now, report)
+
         if dry_run:
-            echo(*worker.dry_run())
+            echo(*new_worker(connect()).dry_run())
             return
         executor = stack.enter_context(ThreadPoolExecutor(1 + MAX_STARTS))
         stack.enter_context(until_interrupted())
-        if address:
-            from lictor.sync.listener import listening  # aiohttp is slow to load
-
-            stack.enter_context(listening(*address, worker.health))
-        log.info("started", docker=engine.address)
         stop = threading.Event()
         for each in (observer, mesh.observer) if mesh else (observer,):
             arguments = Engine(os.environ), stop
@@ -65,13 +67,31 @@ def run_docker_sync(
         keeping = executor.submit(mesh.run, stop, executor) if mesh else None
         if keeping:
             keeping.add_done_callback(lambda _: stop.set())
+        worker = new_worker(_await_token(connect, stop) if mesh else connect())
+        if address:
+            from lictor.sync.listener import listening  # aiohttp is slow to load
+
+            stack.enter_context(listening(*address, worker.health))
+        log.info("started", docker=engine.address)
         worker.run(stop)
         if keeping:
             keeping.result()
 
 
-def _mesh(client: Client, options: Options, image: str, data_dir: Path) -> Mesh:
-    engine, folder, path = Engine(os.environ), Folder(data_dir), client.http.endpoint.path
+def _await_token(connect: Callable[[], Client], stop: threading.Event) -> Client:
+    """Ports are closed meanwhile, so a missing token file must not end the process."""
+    retries = Retries("read the token")
+    while True:
+        try:
+            return connect()
+        except BadConnectionSettings as error:
+            if stop.wait(min(retries.failed(error), TOKEN_RETRY)):
+                raise
+
+
+def _mesh(settings: ConnectionSettings, options: Options, image: str, data_dir: Path) -> Mesh:
+    agent = HTTPClient(settings)  # it reads no file yet
+    engine, folder, path = Engine(os.environ), Folder(data_dir), agent.endpoint.path
     if not (path and engine.is_local):
         raise SyncError(
             "-mesh needs the agent and the engine on this host, and -http-addr=unix:///PATH:"
@@ -83,6 +103,6 @@ def _mesh(client: Client, options: Options, image: str, data_dir: Path) -> Mesh:
         folder,
         template=cache(partial(find_template, engine, image, Path(path), folder.path)),
         connect=partial(Engine, os.environ, WRITE_TIMEOUT),
-        token=client.http.credentials.token,
+        token=agent.credentials.token,
         now=time.monotonic,  # noqa: TID251
     )

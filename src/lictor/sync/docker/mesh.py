@@ -1,24 +1,29 @@
 """Keeps one sidecar container for each labelled container.
 
-It has a thread of its own and never calls the agent, so that nothing delays the closing of ports.
+It has a thread of its own, never calls the agent, and goes on without a token or its folder, so
+that closing a port needs only the engine.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Executor, Future
-from contextlib import closing
+from contextlib import closing, suppress
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from lictor.sync.errors import EngineError, Problem
+from lictor.client.errors import BadConnectionSettings
+from lictor.connect.intentions.gaps import ALL, SYNC, Gap
+from lictor.sync.errors import DeadSocket, EngineError, Problem, SyncError
 from lictor.sync.term import Retries, log
 
-from .containers import Container
+from .containers import Container, Listing
 from .engine import Engine
-from .mesh_folder import Folder
-from .mesh_plan import DIGEST, OWNER, SUFFIX, Sidecars, Template, meshed, owner_of
+from .labels import MESH
+from .mesh_folder import Folder, no_image
+from .mesh_gaps import Gaps
+from .mesh_plan import DIGEST, OWNER, SUFFIX, Sidecars, Template, owner_of
 from .observer import Observer
 from .options import Options
 
@@ -37,6 +42,7 @@ class Status(NamedTuple):
     owner: str
     proxies: Mapping[str, str]
     problems: list[Problem]
+    gaps: Sequence[Gap] = ()
 
 
 class _Change(NamedTuple):
@@ -63,24 +69,31 @@ class Mesh:
         self.observer, self._options, self._folder = observer, options, folder
         self._template, self._connect, self._token, self._now = template, connect, token, now
         self._table = folder.table()
-        self._images: dict[str, Mapping[str, str]] = {}
+        self._images = folder.images()
+        self._gaps = Gaps(observer.engine, observer.wall)
+        self._folder_error = ""
         self._pending: dict[str, Future[str]] = {}
         self._attempts: dict[str, tuple[float, object]] = {}
         """When each sidecar was last changed, and to what."""
         self._errors: dict[str, str] = {}
         self.status = Status(-inf, "", {}, [])
+        self.failure = ""
+        """Why the last list failed."""
 
     def run(self, stop: threading.Event, executor: Executor) -> None:
-        """Sync until ``stop`` is set. The sidecars stay. Raises SyncError."""
+        """Sync until ``stop`` is set. The sidecars stay. Raises DeadSocket."""
         changed, retries = self.observer.changed, Retries("keep the sidecars")
         while not stop.wait(BATCH_WINDOW):
             delay = RECHECK if changed.is_set() else INTERVAL
             changed.clear()
             try:
                 self.sync(executor)
-            except EngineError as error:
-                delay = min(retries.failed(error), RECHECK)
+            except DeadSocket:
+                raise
+            except SyncError as error:
+                self.failure, delay = str(error), min(retries.failed(error), RECHECK)
             else:
+                self.failure = ""
                 retries.succeeded()
             changed.wait(delay)
 
@@ -89,7 +102,7 @@ class Mesh:
         for name in [name for name, it in self._pending.items() if it.done()]:  # before the list
             self._errors[name] = self._pending.pop(name).result()
         changes, now = self._plan(), self._now()
-        self._folder.write(self._table, self._token())
+        self._write_folder()
         self._attempts = {
             name: it for name, it in self._attempts.items() if now < it[0] + RESTART_PAUSE
         }
@@ -100,6 +113,15 @@ class Mesh:
                 self._pending[name] = executor.submit(self._apply, name, change)
                 self._pending[name].add_done_callback(lambda _: self.observer.changed.set())
 
+    def _write_folder(self) -> None:
+        token, self._folder_error = None, ""
+        with suppress(BadConnectionSettings):  # the main thread reports it
+            token = self._token()
+        try:
+            self._folder.write(self._table, self._images, token)
+        except OSError as error:
+            self._folder_error = f"cannot write to -data-dir: {error}"
+
     def dry_run(self) -> list[str]:
         """What :meth:`sync` would do. Raises SyncError."""
         return [f"{'start' if it.config else 'remove'} {name}" for name, it in self._plan().items()]
@@ -109,27 +131,54 @@ class Mesh:
         # The sidecars come first, so that the list has the container of each.
         found = {it.name: it for it in engine.labelled(OWNER) if owner_of(it)}
         listing = self.observer.listing(with_configs=True)
-        self._images = {
-            id_: self._images[id_] if id_ in self._images else engine.image_labels(id_)
-            for id_ in {it.image_id for it in meshed(listing, self._options)}
-        }
+        self._read_images(listing)
+        image = engine.image(template.image) or engine.image(template.image_name)
         desired = Sidecars(
             listing, self._images, self._options, self._table, {*self.status.problems}
         )
         configs, changes, problems = desired.configs(template), {}, desired.problems
+        current, foreign = {}, set()
         for name in sorted(configs.keys() | found.keys()):
             old, config = found.get(name), configs.get(name)
             if old and owner_of(old) != template.owner:
+                foreign.add(name)
                 if config:
                     problems.append(Problem(name, "this sidecar belongs to another sync"))
-            elif not (old and config and _is_current(old, config)):
-                changes[name] = _Change(old, config)
+            elif old and config and _is_current(old, config):
+                current[name] = old
+            elif not config:
+                changes[name] = _Change(old, None)
+            elif image:  # else an outdated sidecar is better than none
+                changes[name] = _Change(old, config | {"Image": image.id})
         self._errors = {name: it for name, it in self._errors.items() if it and name in changes}
-        problems += (Problem(name.removesuffix(SUFFIX), it) for name, it in self._errors.items())
+        errors, gaps = self._errors, desired.gaps
+        if image is None:
+            gaps.append(Gap(SYNC, ALL, str(no_image(template.image_name))))
+            errors = dict.fromkeys(configs.keys() - current.keys(), gaps[-1].cause)
+        labelled = [it for it in listing.containers if it.id in desired.settings] + desired.guests
+        unclaimed = (it for it in labelled if it.name + SUFFIX not in foreign)
+        gaps += self._gaps.of(unclaimed, current, errors)
+        failed = {name.removesuffix(SUFFIX): it for name, it in errors.items()}
+        problems += (Problem(it, failed[it]) for it in failed.keys() - {it.subject for it in gaps})
+        problems += [Problem(SYNC, self._folder_error)] if self._folder_error else []
         names = {it.id: it.name for it in listing.containers}
         proxies = {it.proxy_id: names[id_] for id_, it in desired.settings.items() if it.name}
-        self._table, self.status = desired.table, Status(began, template.owner, proxies, problems)
+        self._table = desired.table
+        self.status = Status(began, template.owner, proxies, problems, gaps)
         return changes
+
+    def _read_images(self, listing: Listing) -> None:
+        """Learn the labels of new images. A stopped container keeps those of its image known."""
+        engine, known = self.observer.engine, len(self._images)
+        for each in listing.containers:
+            if MESH in each.own_labels and each.image_id not in self._images:
+                config = listing.configs.get(each.id)
+                with suppress(EngineError):  # its ports are closed all the same
+                    image = engine.image(each.image_id) or (config and engine.image(config.image))
+                    self._images |= {each.image_id: image.labels} if image else {}
+        if len(self._images) > known:
+            used = {it.image_id for it in engine.labelled(MESH)}
+            self._images = {id_: it for id_, it in self._images.items() if id_ in used}
 
     def _apply(self, name: str, change: _Change) -> str:
         """Return what has failed."""
@@ -140,8 +189,7 @@ class Mesh:
                 if change.config is not None:
                     engine.start(name, change.config)
         except EngineError as error:
-            verb = "start, so its ports may be open" if change.config else "go"
-            return f"its sidecar did not {verb}: {error}"
+            return f"its sidecar did not {'start' if change.config else 'go'}: {error}"
         log.info("sidecar started" if change.config else "sidecar removed", container=name)
         return ""
 

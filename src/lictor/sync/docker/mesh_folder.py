@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -16,6 +19,10 @@ from .engine import Engine
 from .mesh_plan import Template
 from .sidecar_settings import TABLE_FILE, TOKEN_FILE, Table
 
+IMAGES_FILE: Final = "images.json"
+
+T = TypeVar("T")
+
 
 class Folder:
     """Below ``directory``, which keeps the host's other users out."""
@@ -25,36 +32,55 @@ class Folder:
         self._disk = SystemDisk()
 
     def table(self) -> Table:
-        """The last one, also of an earlier process."""
-        try:
-            return msgspec.json.decode(self._disk.read(self.path / TABLE_FILE), type=Table)
-        except (OSError, ValueError):  # it only adds the addresses of former containers
-            return Table()
+        """The last one, also of an earlier process. It adds the addresses of former containers."""
+        return self._read(TABLE_FILE, Table) or Table()
 
-    def write(self, table: Table, token: str) -> None:
-        """Replace the files that differ. Raises SyncError."""
-        files = {TABLE_FILE: msgspec.json.encode(table, order="sorted"), TOKEN_FILE: token.encode()}
-        try:
-            for name, content in files.items():
-                with suppress(FileNotFoundError):
-                    if self._disk.read(self.path / name) == content:
-                        continue
-                self.path.mkdir(parents=True, exist_ok=True)
-                self.path.parent.chmod(0o700)
-                self.path.chmod(0o755)
-                self._disk.write_atomic(self.path / name, content, mode=0o644)
-        except OSError as error:
-            raise SyncError(f"cannot write to -data-dir: {error}") from error
+    def images(self) -> dict[str, dict[str, str]]:
+        """The labels of the images that an earlier process saw, by image ID."""
+        return self._read(IMAGES_FILE, dict[str, dict[str, str]]) or {}
+
+    def _read(self, name: str, kind: type[T]) -> T | None:
+        with suppress(OSError, ValueError):
+            return msgspec.json.decode(self._disk.read(self.path / name), type=kind)
+        return None
+
+    def write(self, table: Table, images: Mapping[str, object], token: str | None) -> None:
+        """Replace the files that differ. Without a ``token``, the last one stays.
+
+        Raises:
+            OSError: the folder cannot be written.
+        """
+        encode = partial(msgspec.json.encode, order="sorted")
+        files = {TABLE_FILE: encode(table), IMAGES_FILE: encode(images)}
+        if token is not None or not (self.path / TOKEN_FILE).exists():
+            files[TOKEN_FILE] = (token or "").encode()
+        for name, content in files.items():
+            with suppress(FileNotFoundError):
+                if self._disk.read(self.path / name) == content:
+                    continue
+            self.path.mkdir(parents=True, exist_ok=True)
+            self.path.parent.chmod(0o700)
+            self.path.chmod(0o755)
+            self._disk.write_atomic(self.path / name, content, mode=0o644)
 
 
 def find_template(engine: Engine, image: str, agent_socket: Path, folder: Path) -> Template:
-    """Raises SyncError, of which only EngineError is worth a retry."""
+    """``image`` is the flag, which may be empty. Raises SyncError."""
     own = _own_container(engine)
-    image = image or (own.image if own else "lictor")
-    if (found := engine.image(image)) is None:
-        raise SyncError(f"the engine has no image {image} for sidecars: build it, or set -image")
+    if own and not image:
+        id_, name = own.image, own.config.image
+    else:
+        name = image or "lictor"
+        if (found := engine.image(name)) is None:
+            raise no_image(name)
+        id_ = found.id
     sockets = _on_host(agent_socket.parent.resolve(), own)
-    return Template(found.id, sockets, agent_socket.name, _on_host(folder, own))
+    return Template(id_, sockets, agent_socket.name, _on_host(folder, own), name)
+
+
+def no_image(name: str) -> SyncError:
+    """The error for an engine that lacks the image of the sidecars."""
+    return SyncError(f"the engine has no image {name} for sidecars: build it, or set -image")
 
 
 def _own_container(engine: Engine) -> Details | None:

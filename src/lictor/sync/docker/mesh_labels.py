@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.intentions.flows import PROTOCOLS
 from lictor.registry.compat import durations
 
@@ -17,15 +19,22 @@ from .sidecar_settings import SIDECAR_PORT, Settings
 _COMPOSE: Final = ("com.docker.compose.service", "com.docker.compose.config-hash")
 
 
-def require_own_network(container: Container) -> None:
-    """Rules in a shared network would close the ports of others, and lend them its identity."""
+def shared_network(container: Container) -> str:
+    """Why it can have no sidecar: the rules would close others' ports, and lend them its name."""
     mode = container.host_config.network_mode
     if mode == "host" or "host" in container.networks:
-        raise Unusable("a container in the host's network cannot be in the mesh; it stays open")
+        return "a container in the host's network cannot be in the mesh"
     if mode.startswith("container:"):
-        raise Unusable(f"it shares another container's network: give {MESH} to that one")
-    if not container.addresses:
-        raise Unusable("it has no network")
+        return f"it shares another container's network: give {MESH} to that one"
+    return ""
+
+
+def as_created(container: Container, image: Mapping[str, str]) -> Container:
+    """``container`` without its project, if it has only inherited that from a committed image."""
+    given, key = container.labels or {}, "com.docker.compose.config-hash"
+    if key in image and image[key] == given.get(key):
+        return replace(container, labels=given | {"com.docker.compose.project": ""})
+    return container
 
 
 def own_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]:

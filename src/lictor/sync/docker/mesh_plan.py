@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from lictor.connect.intentions.gaps import Gap
 from lictor.sync.annotations import BOOLEANS
 from lictor.sync.errors import Problem
 
@@ -37,6 +38,8 @@ class Template(NamedTuple):
     agent_folder: str
     agent_socket: str
     sync_folder: str
+    image_name: str = ""
+    """The name by which to find the image again, once a build has removed the ID ``image``."""
 
     @property
     def owner(self) -> str:
@@ -47,7 +50,8 @@ class Template(NamedTuple):
 class Sidecars:
     """The ``settings`` of the sidecars for ``listing`` by container ID, and its ``problems``.
 
-    ``images`` has the labels of each image. ``before`` and ``reported`` are from the last listing.
+    ``images`` has the labels of each image that is known. ``before`` and ``reported`` are from the
+    last listing.
     """
 
     def __init__(
@@ -62,15 +66,25 @@ class Sidecars:
         self._configs = listing.configs
         self.settings: dict[str, Settings] = {}
         self.problems: list[Problem] = []
-        for each in meshed(listing, options):
+        self.gaps: list[Gap] = []
+        """The containers that can have no sidecar."""
+        self.guests: list[Container] = []
+        """The labelled containers of other projects in this sync's network."""
+        for each in listing.containers:
+            if labels.MESH not in each.own_labels:
+                continue
+            image = images.get(each.image_id)
             try:
-                self._add(each, images[each.image_id], options)
+                if options.covers(mesh_labels.as_created(each, image or {})):
+                    self._add(each, image, options)
+                elif options.network in each.networks and not _is_ignored(each, image):
+                    self.guests.append(each)
             except Unusable as error:
                 self._refuse(each, str(error))
         named = [(self._containers[id_], it.name) for id_, it in self.settings.items() if it.name]
         unlabelled = [it for it in named if "lictor.service" not in it[0].own_labels]
         # A container of no project joins a service on purpose, and none ousts one that serves.
-        rivals = [it for it in named if it[0].compose("project") or it in unlabelled]
+        rivals = [it for it in named if it[0].project or it in unlabelled]
         for each, reason in contenders(rivals, unlabelled, before.failures.keys(), reported):
             if each.id not in before.failures:
                 self._refuse(each, reason)
@@ -81,12 +95,17 @@ class Sidecars:
         }
         self.table = Table(self._places(before.places), failures)
 
-    def _add(self, container: Container, image: Mapping[str, str], options: Options) -> None:
-        is_ignored = BOOLEANS.get(container.own_labels.get("lictor.ignore", ""))
-        if is_ignored and "lictor.ignore" not in image:
+    def _add(self, container: Container, image: Mapping[str, str] | None, options: Options) -> None:
+        if _is_ignored(container, image):
             return
-        mesh_labels.require_own_network(container)
+        if reason := mesh_labels.shared_network(container):
+            self.gaps.append(gap_of(container, reason))
+            return
+        if not container.addresses:
+            raise Unusable("it has no network")
         self.settings[container.id] = Settings(container=container.id)  # I1
+        if image is None:
+            raise Unusable("its image is gone, so its labels may be the image's: recreate it")
         own = mesh_labels.own_labels(container, image)
         labels.boolean(own, "lictor.ignore")
         public = mesh_labels.public_ports(container, own)
@@ -137,9 +156,15 @@ class Sidecars:
         }
 
 
-def meshed(listing: Listing, options: Options) -> list[Container]:
-    """The containers that ask this sync for a sidecar."""
-    return [it for it in listing.containers if labels.MESH in it.own_labels and options.covers(it)]
+def gap_of(container: Container, cause: str) -> Gap:
+    """The gap of an open ``container``, whose labels may be invalid."""
+    service = container.own_labels.get("lictor.service") or container.default_name
+    return Gap(container.name, service[:80], cause)
+
+
+def _is_ignored(container: Container, image: Mapping[str, str] | None) -> bool:
+    is_own = image is not None and "lictor.ignore" not in image
+    return is_own and bool(BOOLEANS.get(container.own_labels.get("lictor.ignore", "")))
 
 
 def owner_of(container: Container) -> str:
@@ -178,9 +203,8 @@ def _config(container: Container, settings: Settings, template: Template) -> dic
             "Tmpfs": {"/data": "ro", "/consul/data": "ro"},  # instead of the image's volumes
         },
     }
-    # each start of the container makes a new network, with new endpoints
-    endpoints = sorted(it.endpoint_id for it in container.networks.values())
-    marks = {OWNER: template.owner, DIGEST: _digest((config, endpoints)), "lictor.ignore": "true"}
+    digest = _digest((config, container.endpoints))
+    marks = {OWNER: template.owner, DIGEST: digest, "lictor.ignore": "true"}
     # an image that Compose has built would make it a part of that project
     return config | {"Labels": marks | {"com.docker.compose.project": ""}}
 

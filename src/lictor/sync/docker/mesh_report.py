@@ -5,22 +5,24 @@ A sidecar registers itself, so traffic does not depend on the sync.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, Literal
 
 from lictor.client import Client, PermissionDenied
 from lictor.client.core.registration import REGISTER
+from lictor.connect.intentions.gaps import ALL, SYNC, Gap
 from lictor.connect.records import DOCKER_MESH_SERVICE
 from lictor.shell import command_line
 from lictor.sync.errors import Problem
 
 from .instances import CONTAINER_ID
-from .mesh import Mesh
+from .mesh import Mesh, Status
 from .mesh_plan import OWNER, SUFFIX
 from .plan import AgentState
 from .sidecar_settings import UNREACHED_PORT
 
-TTL: Final = 15.0
+TTL: Final = 12.0
+"""Seconds. The catalog then shows within 15 s that the sync has stopped."""
 MAX_PROBLEMS: Final = 20
 START_TIME: Final = 10.0
 """Seconds that a sidecar has to register."""
@@ -32,44 +34,62 @@ class MeshReport:
     def __init__(self, client: Client, mesh: Mesh, now: Callable[[], float]) -> None:
         self._client, self.mesh, self._now = client, mesh, now
         self._missing_since: dict[str, float] = {}
-        self._registered: tuple[str, str] | None = None
+        self._registered: tuple[str, str, str] | None = None
+
+    def gaps(self) -> list[Gap]:
+        """Where a label has no effect now."""
+        status, failure = self.mesh.status, self.mesh.failure
+        if not failure and self._now() > status.at + TTL:
+            failure = "the engine has not listed its containers"
+        return [Gap(SYNC, ALL, failure)] if failure else sorted(status.gaps)
 
     def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
         """``agent`` must be older than the mesh's status. Raises AgentError.
 
         ``others`` are the problems outside the mesh, where a misspelled label leaves a container.
         """
-        status, now, client = self.mesh.status, self._now(), self._client
+        status, now = self.mesh.status, self._now()
         missing = status.proxies.keys() - agent.services.keys()
         self._missing_since = {it: self._missing_since.get(it, now) for it in missing}
-        late = (status.proxies[it] for it in missing if now > self._missing_since[it] + START_TIME)
+        late = {status.proxies[it] for it in missing if now > self._missing_since[it] + START_TIME}
         problems = others + status.problems
-        for name in late:
+        for name in late - {it.subject for it in status.gaps}:
             logs = command_line("docker logs {}", name + SUFFIX)
             problems.append(Problem(name, f"its sidecar has not registered: see `{logs}`"))
         for it in (agent.services[id_] for id_ in status.proxies.keys() - missing):
             if port := it.meta.get(UNREACHED_PORT):
                 reason = f"nobody can call it on port {port}: set lictor.port to that, or to none"
                 problems.append(Problem(it.container, reason))
-        if now > status.at + TTL:
-            return problems
-        id_, token = f"{DOCKER_MESH_SERVICE}-{status.owner}", client.http.credentials.token()
-        lines = "\n".join(
-            f"{subject}: {reason}" for subject, reason in sorted(problems)[:MAX_PROBLEMS]
-        )
-        health: Literal["warning", "passing"] = "warning" if lines else "passing"
+        problems = [*(Problem(it.subject, it.reason) for it in self.gaps()), *sorted(problems)]
         try:
-            for it in agent.services.values():
-                is_own = it.meta.get(OWNER) == status.owner and CONTAINER_ID in it.meta
-                if is_own and status.proxies.keys().isdisjoint({it.id, f"{it.id}-sidecar-proxy"}):
-                    client.agent.deregister(it.id)
-            if id_ not in agent.checks or (token, lines) != self._registered:
-                check = {"CheckID": id_, "Name": "Containers get sidecars", "TTL": f"{TTL:g}s"}
-                check |= {"Status": health, "Notes": lines}  # an output reaches the catalog late
-                body = {"ID": id_, "Name": DOCKER_MESH_SERVICE, "Check": check}
-                client.http.put(REGISTER, body=body)
-                self._registered = token, lines
-            client.agent.update_check(id_, health, output=lines)
+            if now < status.at + TTL and not self.mesh.failure:
+                for id_ in self._obsolete(agent, status):
+                    self._client.agent.deregister(id_)
+            self._update_check(agent, status.owner, problems[:MAX_PROBLEMS])
         except PermissionDenied as error:
             problems.append(Problem(DOCKER_MESH_SERVICE, f"the agent refused: {error.body}"))
         return problems
+
+    def _obsolete(self, agent: AgentState, status: Status) -> Iterator[str]:
+        for it in agent.services.values():
+            is_own = it.meta.get(OWNER) == status.owner and CONTAINER_ID in it.meta
+            if is_own and status.proxies.keys().isdisjoint({it.id, f"{it.id}-sidecar-proxy"}):
+                yield it.id
+        # The instance without a suffix stays only while another sync reports through it.
+        first = agent.checks.get(DOCKER_MESH_SERVICE)
+        was_own = self._registered and self._registered[0] == DOCKER_MESH_SERVICE
+        if first and (was_own or first.status == "critical"):
+            yield DOCKER_MESH_SERVICE
+
+    def _update_check(self, agent: AgentState, owner: str, problems: list[Problem]) -> None:
+        """Until the engine has answered, the ``owner`` is unknown, and the ID has no suffix."""
+        client = self._client
+        id_, token = f"{DOCKER_MESH_SERVICE}-{owner}".rstrip("-"), client.http.credentials.token()
+        lines = "\n".join(" ".join(f"{subject}: {why}".split()) for subject, why in problems)
+        health: Literal["warning", "passing"] = "warning" if lines else "passing"
+        if id_ not in agent.checks or (id_, token, lines) != self._registered:
+            check = {"CheckID": id_, "Name": "Containers get sidecars", "TTL": f"{TTL:g}s"}
+            check |= {"Status": health, "Notes": lines}  # an output reaches the catalog late
+            client.http.put(REGISTER, body={"ID": id_, "Name": DOCKER_MESH_SERVICE, "Check": check})
+            self._registered = id_, token, lines
+        client.agent.update_check(id_, health, output=lines)

@@ -27,7 +27,7 @@ class Observer:
     def __init__(self, engine: Engine, wall: Callable[[], float]) -> None:
         self.engine = engine
         self.changed = threading.Event()
-        self._wall = wall
+        self.wall = wall
         self._lock = threading.Lock()
         self._signals: dict[str, dict[str, float]] = {}
         """When each container last got each signal. The lock guards it."""
@@ -40,7 +40,7 @@ class Observer:
         retries = Retries("follow Docker's events")
         while not stop.is_set():
             try:
-                for event in engine.events(since=self._wall() - REPLAY):
+                for event in engine.events(since=self.wall() - REPLAY):
                     retries.succeeded()
                     self.receive(event)
             except SyncError as error:
@@ -65,7 +65,7 @@ class Observer:
         except EngineError:
             self._failures.clear()  # they were not the containers' fault
             raise
-        running, wall = {each.id for each in containers}, self._wall()
+        running, wall = {each.id for each in containers}, self.wall()
         self._configs = {id_: it for id_, it in self._configs.items() if id_ in running}
         self._failures = {
             id_: it for id_, it in self._failures.items() if abs(wall - it[0]) < INSPECT_RETRY

@@ -42,7 +42,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Whether it is in ``project``, or in no project but in ``network``."""
         if not self.project:
             return True
-        project = container.compose("project")
+        project = container.project
         return project == self.project or (not project and self.network in container.networks)
 
     @property

@@ -14,6 +14,10 @@ SYNC_FOLDER: Final = "/run/sync"
 TOKEN_FILE: Final = "token"  # noqa: S105 - a name
 TABLE_FILE: Final = "containers.json"
 SIDECAR_PORT: Final = 21000
+CLOSED: Final = "The container's ports are closed."
+"""The line of a sidecar's log for which the sync waits."""
+LOG_TIME: Final = 30.0
+"""Seconds before a sidecar exits for an error, since the engine removes its log with it."""
 UNREACHED_PORT: Final = "external-docker-unreached-port"
 """The metadata key by which a sidecar reports that a container without a port listens."""
 

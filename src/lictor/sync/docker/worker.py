@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from lictor.client import AgentError, Client, NoLeader, NotFound, RateLimited, Refused
 from lictor.client.core.registration import REGISTER
 from lictor.client.errors import parsing_response
-from lictor.sync.errors import EngineError, Problem, report
+from lictor.sync.errors import EngineError, Problem, SyncError, report
 from lictor.sync.health import Health
 from lictor.sync.permissions import allowed
 from lictor.sync.term import REFUSAL_RETRY, Reporter, Retries, log
@@ -26,6 +26,7 @@ from .plan import CHECK_INTERVAL, START_INTERVAL, AgentState, Check, Step, plan
 
 DOCKER: Final = "reach Docker"
 AGENT: Final = "use the agent"
+CLOSE: Final = "close the ports of every labelled container"
 
 INTERVAL: Final = 3.0
 """Seconds between two lists without an event."""
@@ -72,8 +73,13 @@ class Worker:
         """Compare and write once; return the seconds until the next time."""
         try:
             # The agent comes first, so the list has each container that another copy has added.
-            steps, problems = self._plan(agent := self._read_agent())
-            self._apply(steps, self._mesh.send(agent, problems) if self._mesh else problems)
+            agent = self._read_agent()
+            try:
+                steps, problems = self._plan(agent)
+            except EngineError:
+                self._report_mesh(agent, [])
+                raise
+            self._apply(steps, self._report_mesh(agent, problems))
         except (EngineError, AgentError) as error:
             task = DOCKER if isinstance(error, EngineError) else AGENT
             self.health.failed(task, error, now=self._now())
@@ -83,6 +89,15 @@ class Worker:
             return min(self._retries[task].failed(error), 1.0)
         self._succeeded(AGENT)
         return INTERVAL
+
+    def _report_mesh(self, agent: AgentState, problems: list[Problem]) -> list[Problem]:
+        if self._mesh is None:
+            return problems
+        if gaps := self._mesh.gaps():
+            self.health.failed(CLOSE, SyncError(gaps[0].cause), now=self._now())
+        else:
+            self.health.succeeded(CLOSE)
+        return self._mesh.send(agent, problems)
 
     def dry_run(self) -> list[str]:
         """The lines of a report on what :meth:`sync` would do. Raises SyncError or AgentError."""
@@ -100,6 +115,7 @@ class Worker:
         if self._mesh is not None:
             changes += self._mesh.mesh.dry_run()
             problems += self._mesh.mesh.status.problems
+            problems += (Problem(it.subject, it.reason) for it in self._mesh.gaps())
         return report(changes, problems)
 
     def _succeeded(self, task: str) -> None:

@@ -86,6 +86,27 @@ export function protocolProblem(status) {
 }
 
 /**
+ * The problems that Docker syncs report in their checks, with those first that leave a container open.
+ * @param {(Check & {Node: string})[]} checks
+ * @returns {Problem[]}
+ */
+export function dockerProblems(checks) {
+  /** @type {Problem[]} */
+  const problems = checks.flatMap(({ Node, Status, Notes }) => {
+    if (Status === "critical") {
+      const title = `The Docker sync on ${Node} does not report`;
+      return { tone: "bad", title, cause: "A container that starts there may keep its ports open" };
+    }
+    return (Notes.match(/.+/g) ?? []).map((line) => {
+      const isOpen = /^.+?: intentions are not enforced for /.test(line);
+      const title = isOpen ? `Containers on ${Node} are not protected` : `The Docker mesh on ${Node} has a problem`;
+      return /** @type {Problem} */ ({ tone: isOpen ? "bad" : "warn", title, cause: line });
+    });
+  });
+  return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+}
+
+/**
  * The versions that have lost their traffic, and still have connections.
  * @param {BreakdownRow[]} subsets
  * @param {Chain} chain
