@@ -13,6 +13,7 @@ from typing import get_args
 import msgspec
 import msgspec.inspect as types
 import pytest
+from support.releases import RELEASED_FORMAT
 
 from formats.agents import GOSSIP_KEY
 from formats.samples import (
@@ -49,6 +50,7 @@ from lictor.registry.state.store import State
 
 SAMPLES = stored_samples()
 GROUPS = sorted({sample["format"].partition("/")[0] for sample in SAMPLES})
+NEXT_FORMAT = RELEASED_FORMAT + 1
 HOW_TO_ADD = "add fixtures with: PYTHONPATH=tests python -m formats.generate next"
 
 
@@ -110,7 +112,7 @@ def test_a_version_with_two_digits_has_the_commands_of_those_before_it():
     assert command_goals(1) < command_goals(9) <= command_goals(10)
 
 
-@pytest.mark.parametrize("version", range(2, format_version.FORMAT_VERSION))
+@pytest.mark.parametrize("version", range(2, RELEASED_FORMAT + 1))
 def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(version):
     old = command_goals(version)
     old_types = {kind for kind, _ in old}
@@ -138,7 +140,7 @@ def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(ver
             for option in getattr(options, "types", ()):
                 if isinstance(option, types.StructType) and option.cls not in old_types:
                     missing |= {option.cls.__name__} - new_types
-    assert not missing, f"add to registry/model/format_version.py: {sorted(missing)}"
+    assert not missing, f"add to row {NEXT_FORMAT} in registry/model/format_version.py: {missing}"
     assert not too_many
 
 
@@ -147,7 +149,7 @@ def test_each_table_declares_the_version_that_added_it():
     for version in range(format_version.FORMAT_VERSION, 0, -1):
         first |= {each["format"]: version for each in stored_samples(f"v{version}")}
     for table in State().tables:
-        since = first.get(f"table/{table.name}", format_version.FORMAT_VERSION)
+        since = first.get(f"table/{table.name}", NEXT_FORMAT)
         assert table.since == since, f"the table {table.name} needs since={since}"
 
 

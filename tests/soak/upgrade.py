@@ -32,7 +32,7 @@ from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, lictor_command
-from support.releases import EARLIER_FORMAT, RELEASES, export
+from support.releases import EARLIER_FORMAT, RELEASES, SUPERSEDED, export
 
 from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import A
@@ -348,7 +348,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.installed and not options.commit:
         parser.error("--installed needs --commit")
-    distinct = [each for each in RELEASES if each != "e856987b"]  # it has the source of the next
+    distinct = [each for each in RELEASES if each not in SUPERSEDED]
     for commit in [options.commit] if options.commit else distinct:
         upgrade_from(commit, options.installed)
 

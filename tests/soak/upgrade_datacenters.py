@@ -28,7 +28,7 @@ from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, free_port, lictor_command
-from support.releases import EARLIER_FORMAT, RELEASES
+from support.releases import RELEASES
 from support.sidecars import ALWAYS_PASSING, application, outcome
 
 from lictor.registry.model.acl import ANONYMOUS_ID
@@ -309,7 +309,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.installed and not options.commit:
         parser.error("--installed needs --commit")
-    for commit in [options.commit] if options.commit else (BEFORE_FEDERATION, EARLIER_FORMAT):
+    for commit in [options.commit] if options.commit else (BEFORE_FEDERATION, RELEASES[-1]):
         print(f"from {commit}")
         federated = commit != BEFORE_FEDERATION
         kinds = ["replicated"] if federated else [options.acls] if options.acls else ACLS

@@ -4,12 +4,29 @@ import shutil
 import subprocess
 import sys
 
+from lictor.registry.model.format_version import FORMAT_VERSION
 from support.processes import REPOSITORY
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab", "e2d1f713")
-"""Oldest first. A clone may have no tags. 0.4.0 has two commits, with the same source."""
+FORMAT_OF = {
+    "35f9886": 1,
+    "3605bc4c": 3,
+    "ebf9c573": 9,
+    "d5565948": 10,
+    "e856987b": 11,
+    "98bc20ab": 11,
+    "e2d1f713": 12,
+    "969d81ab": 12,
+}
+"""The format version of each released commit, oldest first. A clone may have no tags."""
 
-EARLIER_FORMAT = "98bc20ab"
+RELEASES = tuple(FORMAT_OF)
+
+SUPERSEDED = ("e856987b", "e2d1f713")
+"""The commits that differ from the next one only in tests and docs."""
+
+RELEASED_FORMAT = FORMAT_OF[RELEASES[-1]]
+
+EARLIER_FORMAT = [each for each in RELEASES if FORMAT_OF[each] < FORMAT_VERSION][-1]
 """The latest release whose format version is lower than that of the working tree."""
 
 

@@ -12,18 +12,18 @@ from soak.upgrade import (
 )
 from support.polling import wait_for
 from support.processes import lictor, lictor_command
-from support.releases import EARLIER_FORMAT, export, python_of
+from support.releases import EARLIER_FORMAT, RELEASES, export, python_of
 
 
-@pytest.fixture
-def release(tmp_path):
-    """The command of the old release. It uses today's libraries, so nothing is installed."""
-    export(EARLIER_FORMAT, source := tmp_path / "release")
+def command_of(commit, tmp_path):
+    """The command of an old release. It uses today's libraries, so nothing is installed."""
+    export(commit, source := tmp_path / "release")
     return [*python_of(source), "-m", "lictor.cli.main"]
 
 
 @pytest.mark.needs_history
-def test_a_rolling_upgrade_loses_no_write(tmp_path, release):
+def test_a_rolling_upgrade_loses_no_write(tmp_path):
+    release = command_of(RELEASES[-1], tmp_path)
     with UpgradingCluster(tmp_path, release, clients=1) as cluster:
         cluster.launch()
         cluster.wait_until_healthy()
@@ -37,7 +37,7 @@ def test_a_rolling_upgrade_loses_no_write(tmp_path, release):
 
 
 @pytest.mark.needs_history
-def test_a_held_single_server_goes_back_with_every_write(tmp_path, release):
+def test_a_held_single_server_goes_back_with_every_write(tmp_path):
     def start(command):
         server.command = command
         server.start()
@@ -46,6 +46,7 @@ def test_a_held_single_server_goes_back_with_every_write(tmp_path, release):
         paths = ("/v1/kv/new", "/v1/lictor/history/kv/new")
         return [call(server, "GET", path) for path in paths]
 
+    release = command_of(EARLIER_FORMAT, tmp_path)
     server = lictor(tmp_path, arguments=["-hcl=connect { enabled = true }"])
     try:
         start(release)
