@@ -54,7 +54,7 @@ def enrolled_defaults(
         bind = _address(given, "bind_addr", interfaces) or LOOPBACK
     else:
         servers = [*given.get("retry_join", ()), *place.servers, *place.primary_servers]
-        bind = _bind_address(held.enrollment.address, list(map(route, servers)), interfaces)
+        bind = _likely_address(held.enrollment.address, list(map(route, servers)), interfaces)
     local = bind if ip_address(bind).is_loopback else LOOPBACK
     public = bind if is_any(bind) else " ".join(dict.fromkeys([local, bind]))
     found = {
@@ -99,22 +99,28 @@ def _address(given: Mapping[str, Any], path: str, interfaces: Interfaces) -> str
     return ""
 
 
-def _bind_address(enrolled_at: str, sources: list[str], interfaces: Interfaces) -> str:
-    """The address from which the host reaches the servers, given its ``sources`` for each.
+def may_move(enrolled_at: str, address: str) -> bool:
+    """Whether a host may take ``address`` by itself. It never leaves private for public ones."""
+    new = ip_address(address)
+    return not new.is_loopback and (ip_address(enrolled_at).is_global or not new.is_global)
 
-    A host that has enrolled at a private address never moves to a public one: while its private
-    network is down, the default route claims to lead to the servers.
-    """
-    first = ip_address(enrolled_at)
-    if first.is_loopback or enrolled_at in sources:
-        return enrolled_at
-    for source in map(ip_address, filter(None, sources)):
-        if not source.is_loopback and (first.is_global or not source.is_global):
-            return str(source)
-    if any(each.address == enrolled_at for each in interfaces()):
-        return enrolled_at
-    kind = "address" if first.is_global else "private address"
-    raise MissingAddress(
-        f"this host no longer has the address {enrolled_at}, and no other {kind} has a route to "
-        "the servers. Bring up the network, or set bind_addr."
+
+def missing_address(address: str) -> MissingAddress:
+    """The error of a host that has lost ``address``, and has no other to take."""
+    kind = "address" if ip_address(address).is_global else "private address"
+    return MissingAddress(
+        f"this host no longer has the address {address}, and the servers reach it at no other "
+        f"{kind}. Bring up the network, name a present server in retry_join, or set bind_addr."
     )
+
+
+def _likely_address(enrolled_at: str, sources: list[str], interfaces: Interfaces) -> str:
+    """An address for checking the settings, given the host's ``sources`` for each server.
+
+    An agent that starts asks the servers instead, and passes the result as ``bind_addr``.
+    """
+    if ip_address(enrolled_at).is_loopback or enrolled_at in sources:
+        return enrolled_at
+    present = [each.address for each in interfaces() if each.is_forwardable]
+    ranked = [*sources, *sorted(present, key=lambda each: each != enrolled_at)]
+    return next((each for each in ranked if each and may_move(enrolled_at, each)), enrolled_at)

@@ -57,6 +57,10 @@ class CredentialRequest(Message, frozen=True, kw_only=True):
     """0 while the host has more to do for ``generation``; the request then confirms nothing."""
     enrolled_at: int = 0
     """That of its last grant."""
+    primary_servers: tuple[str, ...] = ()
+    """Where a secondary's server last found the primary, which may be news to its leader."""
+    call_back: str = ""
+    """If set, the host asks only that the server connect to this ``host:port``."""
 
 
 class Proof(Message, frozen=True, kw_only=True):
@@ -127,6 +131,12 @@ class AskLeader(Message, frozen=True, kw_only=True, tag="ask-leader"):
     address: str
 
 
+class CalledBack(Message, frozen=True, kw_only=True, tag="called-back"):
+    """The answer to a request with ``call_back``."""
+
+    is_connected: bool
+
+
 class Denial(Message, frozen=True, kw_only=True, tag="denial"):
     """Why there is no grant."""
 
@@ -136,4 +146,4 @@ class Denial(Message, frozen=True, kw_only=True, tag="denial"):
     """Whether every server would say the same."""
 
 
-Reply: TypeAlias = Grant | AskLeader | Denial
+Reply: TypeAlias = Grant | AskLeader | CalledBack | Denial

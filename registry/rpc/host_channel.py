@@ -27,6 +27,7 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unava
 from lictor.registry.hosts import agent_ca
 from lictor.registry.hosts.messages import (
     AskLeader,
+    CalledBack,
     Challenge,
     CredentialRequest,
     Denial,
@@ -76,7 +77,7 @@ class Proven(NamedTuple):
     """If set, only this key has signed."""
 
 
-Answerer: TypeAlias = Callable[[Proven], Awaitable[Grant | AskLeader]]
+Answerer: TypeAlias = Callable[[Proven], Awaitable[Grant | AskLeader | CalledBack]]
 
 
 async def reply_to(proven: Proven, answer: Answerer) -> Reply:
@@ -254,8 +255,8 @@ class HostChannel:
                     grants.append(reply)
                 case Denial(is_final=True):
                     raise Refused(reply.message, code=parse_code(reply.code))
-                case Denial():
-                    failures[address] = reply.message
+                case Denial() | CalledBack():
+                    failures[address] = reply.message if isinstance(reply, Denial) else "no grant"
                 case AskLeader(address=leader):
                     failures[address] = "it is not the leader"
                     if leader not in {*failures, *redirects} and len(redirects) < MAX_REDIRECTS:
@@ -266,6 +267,21 @@ class HostChannel:
         kind = Unverified if 0 < foreign == len(failures) else Unavailable
         reasons = (f"{address or 'this server'}: {why}" for address, why in failures.items())
         raise kind("; ".join(reasons) or "no server is known")
+
+    async def call_back(self, server: str, address: str) -> bool | None:
+        """Whether ``server`` can connect to ``address``; ``None`` if it replies, but does not try.
+
+        A server of an older release does not try, nor one that does not know this host's key.
+
+        Raises:
+            Unavailable: no server of this cluster replies there.
+        """
+        request = CredentialRequest(public_key=self.public_key, call_back=address)
+        try:
+            reply = await self._exchange(server, request, None)
+        except (OSError, InvalidAddress, ValueError, RecursionError) as error:
+            raise Unavailable(f"{server}: {describe_tls_error(error)}") from error
+        return reply.is_connected if isinstance(reply, CalledBack) else None
 
     async def _exchange(
         self, address: str, request: CredentialRequest, local: Answerer | None

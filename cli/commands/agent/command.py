@@ -91,7 +91,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             if loaded.config.server:  # its start would import this with the collector running
                 import_module("lictor.daemon.server_role")
 
-        return run_agent(loaded.config, loaded.warnings, reread, files)
+        return run_agent(loaded.config, loaded.warnings, reread, files, defaults)
 
 
 agent: Final = Command("agent", callback=_run, params=[*flags()])

@@ -31,6 +31,8 @@ class Backup:
     clients: frozenset[str]
     servers: tuple[str, ...]
     """Their server ports, as ``host:port``."""
+    secondaries: tuple[str, ...] = ()
+    """The other datacenters that have hosts."""
 
     @property
     def digest(self) -> bytes:
@@ -61,6 +63,7 @@ def read_backup(path: Path) -> Backup:
     root = next(each for each in trust.roots if each.key_id == trust.signing_key_id)
     key = state.host_secrets.rows[ONLY].root_keys[root.key_id]
     hosts = (each for each in state.hosts.rows.values() if each.datacenter == meta.datacenter)
+    others = {each.datacenter for each in state.hosts.rows.values()} - {meta.datacenter}
     peers = meta.configuration.servers if meta.configuration else ()
     return Backup(
         content,
@@ -68,6 +71,7 @@ def read_backup(path: Path) -> Backup:
         Pair(root.certificate.encode(), key.encode()),
         clients=frozenset(each.name.lower() for each in hosts if not each.server),
         servers=tuple(each.address for each in peers if each.address),
+        secondaries=tuple(sorted(others)),
     )
 
 

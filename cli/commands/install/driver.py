@@ -59,7 +59,7 @@ def install(
         if not dry_run:
             if source is Source.INVITATION and enroll_file not in {"", "-"}:
                 echo(f"Delete {enroll_file}: this host no longer needs it.")
-            _conclude(facts, source, config, timeout)
+            _conclude(request, facts, source, config, timeout)
 
 
 def uninstall(*, dry_run: bool) -> None:
@@ -174,7 +174,9 @@ def _apply(change: changes.Change, timeout: float) -> None:
             action(timeout)
 
 
-def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float) -> None:
+def _conclude(
+    request: Request, facts: Facts, source: Source, config: AgentConfig, timeout: float
+) -> None:
     agent = f"The {'server' if config.server else 'client'} {config.node_name}"
     has_cluster = source is Source.NEW_CLUSTER or facts.credentials is not None
     if not has_cluster or (source is Source.INVITATION and config.bootstrap_expect):
@@ -198,7 +200,15 @@ def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float)
                 "The snapshot's tokens are valid, also those that were deleted after it was saved.",
                 "Hosts that knew a server at this address return by themselves. Give any other",
                 f'retry_join = ["{config.advertise_lan}"] in {layout.CONFIG}, and restart it.',
-                "`lictor members` shows which hosts are back.",
+                *_secondary_advice(request, config),
+                "`lictor doctor` names the hosts that are not back.",
                 "Wipe a lost server if it returns: its old data is that of a second cluster.",
                 "If its disk may be in other hands, rotate all secrets: docs/guides/rotation.md.",
             )
+
+
+def _secondary_advice(request: Request, config: AgentConfig) -> list[str]:
+    """A run that finishes an interrupted one may lack the snapshot, and so the names."""
+    names = request.backup.secondaries if request.backup else ("any other datacenter",)
+    setting = f'retry_join_wan = ["{config.advertise_wan}"]'
+    return [f"On a server of {name}, the setting is {setting}." for name in names]

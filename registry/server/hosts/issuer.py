@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from ipaddress import ip_address
 from typing import Final, Protocol
 
 import structlog
@@ -27,7 +28,15 @@ from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import NoLeader, Overloaded, Refused, Unavailable
 from lictor.registry.hosts import agent_ca
 from lictor.registry.hosts.identity import key_id
-from lictor.registry.hosts.messages import AskLeader, CredentialRequest, Grant, Placement
+from lictor.registry.hosts.messages import (
+    AskLeader,
+    CalledBack,
+    CredentialRequest,
+    Grant,
+    Placement,
+)
+from lictor.registry.membership.addresses import parse_address
+from lictor.registry.membership.errors import InvalidAddress
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.hosts import ConfirmHostKey, ReplaceHostKey, SetHostStatuses
@@ -57,6 +66,7 @@ MAX_RELAYS: Final = 16
 STATUSES_PER_TTL: Final = 100
 """How often a host can report a later expiry within a certificate's lifetime."""
 
+CALL_BACK_TIMEOUT: Final = 2.0
 REPLICATION_WAIT: Final = 5.0
 REPLICATION_POLL: Final = 0.1
 """Seconds."""
@@ -92,6 +102,7 @@ class Issuer:
     ) -> None:
         self._server = server
         self._clock = runtime.clock
+        self._network = runtime.network
         self._rng = runtime.secure_rng
         self._membership = membership
         self._own = own
@@ -101,7 +112,7 @@ class Issuer:
     def _state(self) -> State:
         return self._server.machine.state
 
-    async def answer(self, proven: Proven) -> Grant | AskLeader:
+    async def answer(self, proven: Proven) -> Grant | AskLeader | CalledBack:
         """The credentials of the host that has made this request.
 
         Raises:
@@ -109,6 +120,8 @@ class Issuer:
             RegistryError: this server cannot tell now.
         """
         server = self._server
+        if proven.request.call_back:
+            return await self._call_back(proven)
         if not server.raft.is_leader:
             if server.leader_address:
                 return AskLeader(address=server.leader_address)
@@ -118,6 +131,20 @@ class Issuer:
             return await self._as_leader(proven)
         except (NotLeader, HandingOver) as error:
             raise NoLeader(phrases.NO_LEADER) from error
+
+    async def _call_back(self, proven: Proven) -> CalledBack:
+        """Connect, and send nothing. Any member can cause as much by gossiping an address."""
+        if proven.relay_key or self._host(proven.request.public_key) is None:
+            raise Unavailable("this server has no record of the host")
+        try:
+            host, port = parse_address(proven.request.call_back, 0)
+            transport, _ = await self._network.connect_stream(
+                asyncio.Protocol, str(ip_address(host)), port, timeout=CALL_BACK_TIMEOUT
+            )
+        except (OSError, InvalidAddress, ValueError):
+            return CalledBack(is_connected=False)
+        transport.close()
+        return CalledBack(is_connected=True)
 
     def _without_leader(self, proven: Proven) -> Grant:
         request = proven.request
@@ -215,6 +242,8 @@ class Issuer:
     async def _relay(self, request: CredentialRequest) -> Grant:
         if self._relays.locked():
             raise Overloaded("too many hosts are waiting for the primary datacenter")
+        if (asker := self._host(request.public_key)) is None or not asker.server:
+            request = replace(request, primary_servers=())  # only a server is believed
         async with self._relays:
             upstream = await self._own.ask_primary(request)
         key = request.next_key or request.public_key

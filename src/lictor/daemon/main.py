@@ -43,13 +43,14 @@ from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
 from .host_env import interface_addresses
 from .hosts.copies import copy_refusal
+from .hosts.defaults import HostDefaults
 from .installation import watch_installation, watch_links
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
 from .logs.log_file import LogFile
 from .logs.syslog import Syslog
-from .own_address import watch_addresses
+from .own_address import await_new_address, watch_addresses
 from .supervision.control import ControlSocket
 from .supervision.start_errors import is_permanent
 from .supervision.token_socket import TokenSocket
@@ -79,6 +80,7 @@ def run_agent(
     warnings: Sequence[str] = (),
     read_config: Callable[[], AgentConfig] | None = None,
     files: ConfigFiles | None = None,
+    defaults: HostDefaults | None = None,
 ) -> int:
     """Run an agent until a signal ends it; return the process's exit code.
 
@@ -113,7 +115,7 @@ def run_agent(
         if config.server and not config.dev:
             refuse_consul_server_data(config.data_dir, runtime.disk)
         sys.setswitchinterval(SWITCH_INTERVAL)
-        code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(())))
+        code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(()), defaults))
     except (RegistryError, StorageError) as error:
         return failed(str(error), error)
     except OSError as error:
@@ -180,11 +182,14 @@ async def _run(
     runtime: Runtime,
     read_config: Callable[[], AgentConfig] | None,
     files: ConfigFiles,
+    defaults: HostDefaults | None,
 ) -> int:
     end, notifier = _Shutdown(), Notifier(runtime.clock)
     if not copy_refusal(config, runtime):
         try:
-            code = await _serve(end, config, runtime, read_config, files, notifier=notifier)
+            code = await _serve(
+                end, config, runtime, read_config, files, notifier=notifier, defaults=defaults
+            )
         except _StoppedWhileWaiting:
             return end.code.result()
         if code != EXIT_REMOVED or end.code.done() or not copy_refusal(config, runtime):
@@ -218,6 +223,7 @@ async def _serve(
     files: ConfigFiles,
     *,
     notifier: Notifier,
+    defaults: HostDefaults | None,
 ) -> int:
     loop = asyncio.get_running_loop()
     stays = {
@@ -247,6 +253,7 @@ async def _serve(
     addresses = (config.listeners.serf_lan.host, config.advertise_lan, config.advertise_wan)
     tasks = [
         loop.create_task(watch_addresses(addresses, interface_addresses, runtime.clock)),
+        loop.create_task(_follow_own_address(end, config, runtime, defaults)),
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),
         loop.create_task(watch_installation(runtime.clock)),
@@ -302,6 +309,14 @@ async def _serve(
         collector.stop()
         await agent.close()
         _finish(config, runtime)
+
+
+async def _follow_own_address(
+    end: _Shutdown, config: AgentConfig, runtime: Runtime, defaults: HostDefaults | None
+) -> None:
+    if defaults is not None and defaults.address_finder is not None:
+        await await_new_address(config.bind_addr, defaults.address_finder(runtime), runtime.clock)
+        end.ask(EXIT_FAILED)
 
 
 def _report_wait(end: _Shutdown, notifier: Notifier, reason: str) -> None:

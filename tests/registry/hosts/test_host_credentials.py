@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from lictor.cli.commands.init import templates
 from lictor.cli.commands.init.inventory import HostSpec, new_inventory, with_hosts
+from lictor.daemon.hosts.address_choice import LastAddress, candidates
 from lictor.registry.config import InterfaceAddress, sources
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.errors import InvalidConfig, Unavailable
@@ -198,9 +199,10 @@ def test_an_enrolled_host_binds_where_it_reaches_the_servers(held, first, source
 
 
 @pytest.mark.parametrize("source", ["", "11.0.0.5"])
-def test_an_enrolled_host_without_a_private_route_needs_a_setting(held, source):
-    with pytest.raises(InvalidConfig, match="bind_addr"):
-        listening(held, "10.0.0.5", [source])
+def test_an_enrolled_host_takes_a_public_address_only_by_a_setting(held, source):
+    assert "11.0.0.5" not in listening(held, "10.0.0.5", [source], ["11.0.0.5"])
+    present = [InterfaceAddress("eth0", "11.0.0.5")]
+    assert not candidates(LastAddress("10.0.0.5", "eth0"), "10.0.0.5", [source], present)
     assert listening(held, "10.0.0.5", [source], bind_addr="11.0.0.5") == {"11.0.0.5"}
     assert listening(held, "10.0.0.5", [source], retry_join=["10.7.0.1"]) == {"10.7.0.5"}
 

@@ -177,6 +177,36 @@ async def test_lost_servers_start_until_a_host_has_followed_a_new_address(cluste
     await old.start("s0")
 
 
+@pytest.mark.parametrize("told", [pytest.param("all", marks=pytest.mark.release), "follower"])
+@simulated()
+async def test_a_secondary_follows_a_primary_at_a_new_address(cluster, tmp_path, told):
+    old, names = await Managed(cluster, tmp_path / "old").form(), ["t0", "t1", "t2"]
+    for name in names:
+        await old.enroll(name, Datacenter="dc2", Server=True, BootstrapExpect=3)
+    await eventually(lambda: cluster.writes("t0", token=old.token), within=60)
+    await old.enroll("web", at="t0", Datacenter="dc2")
+    archive = await save(old)
+    cluster.crash("s0")
+    site = Managed(cluster, tmp_path / "new")
+    site.folders.add(servers=["n0"])
+    await site.start("n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", "/v1/snapshot", archive, at="n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", ADOPT, adoption(site.folders), at="n0")
+
+    names.sort(key=lambda name: cluster.servers[name].raft.is_leader)
+    for name in names if told == "all" else names[:1]:
+        cluster.crash(name)
+        await start_enrolled(cluster, name, retry_join_wan=[cluster.world.host("n0").address])
+    token = await site.call("PUT", "/v1/acl/token", {}, at="n0")
+    for name in names:
+        await eventually(
+            lambda name=name: token["AccessorID"] in site.state(name).tokens.rows, within=180
+        )
+    await eventually(lambda: cluster.writes("web", token=site.token), within=180, interval=2)
+
+
 @simulated()
 async def test_rebuilt_servers_keep_the_node_of_an_absent_client_for_a_while(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form(clients=["c0"])

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from lictor.process.terminal import echo
 from lictor.registry.config.consul_directory import refuse_consul_server_data, shared_directory
@@ -15,24 +16,32 @@ from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.config.sections import Ports
 from lictor.registry.config.templates import Interfaces
 from lictor.registry.errors import InvalidConfig
-from lictor.registry.hosts.credentials import Credentials, read_credentials
+from lictor.registry.hosts.credentials import Credentials, read_credentials, require_same_host
 from lictor.registry.membership.addresses import parse_address
 from lictor.registry.membership.errors import InvalidAddress
+from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemDisk, system_runtime
+
+if TYPE_CHECKING:
+    from .address_finder import AddressFinder
 
 
 class HostDefaults:
     """Those of one process. A reload gets the same, so new servers do not call for a restart."""
 
     def __init__(self, *, may_enroll: bool = False) -> None:
+        """``may_enroll`` is for an agent that starts: it may also wait for its address."""
         self._may_enroll = may_enroll
         self._held: Credentials | None = None
         self._route = cache(source_address)
+        self._address = ""
+        self.address_finder: Callable[[Runtime], AddressFinder] | None = None
+        """Set if the agent has chosen its own address."""
 
     def below(self, given: Mapping[str, Any], *, interfaces: Interfaces) -> dict[str, object]:
         """The settings below the ``given`` ones. Raises InvalidConfig."""
-        enroll_file = given.get("enroll_file", "") if self._may_enroll else ""
-        self._may_enroll = False  # a reload cannot
+        is_start, self._may_enroll = self._may_enroll, False  # a reload cannot
+        enroll_file = given.get("enroll_file", "") if is_start else ""
         if not given.get("data_dir"):
             if enroll_file:
                 raise InvalidConfig("-enroll-file needs -data-dir, which keeps the host's key")
@@ -48,7 +57,22 @@ class HostDefaults:
             if enroll_file:
                 raise InvalidConfig(f"Cannot enroll: {error}") from error
             return {}  # `lictor validate` may run as another user; a start fails with the reason
+        if is_start and self._held and self._held.enrollment and not given.get("bind_addr"):
+            require_same_host(self._held.grant.placement, given["data_dir"], given)  # at once
+            self._address = asyncio.run(self._find_address(given, interfaces))
+        if self._address and not given.get("bind_addr"):
+            given = {**given, "bind_addr": self._address}
         return enrolled_defaults(self._held, given, interfaces, self._route)
+
+    async def _find_address(self, given: Mapping[str, Any], interfaces: Interfaces) -> str:
+        from .address_finder import AddressFinder  # loads cryptography
+
+        self.address_finder = lambda it: AddressFinder(given, it, interfaces, source_address)
+        with _runtime() as runtime:
+            try:
+                return await self.address_finder(runtime).wait(_report)
+            except OSError as error:
+                raise InvalidConfig(f"Cannot find this host's address: {error}") from error
 
 
 def source_address(server: str) -> str:
@@ -69,17 +93,23 @@ def source_address(server: str) -> str:
 async def _enroll(file: Path, given: Mapping[str, Any], interfaces: Interfaces) -> Credentials:
     from .enroll import enroll  # loads cryptography
 
+    with _runtime() as runtime:
+        refuse_consul_server_data(given["data_dir"], runtime.disk)
+        hostname = socket.gethostname()
+        return await enroll(
+            file, given, runtime, hostname=hostname, interfaces=interfaces, report=_report
+        )
+
+
+@contextmanager
+def _runtime() -> Iterator[Runtime]:
     runtime = system_runtime()
     try:
-        refuse_consul_server_data(given["data_dir"], runtime.disk)
-        return await enroll(
-            file,
-            given,
-            runtime,
-            hostname=socket.gethostname(),
-            interfaces=interfaces,
-            report=lambda line: echo(f"==> {line}", err=True),
-        )
+        yield runtime
     finally:
         if isinstance(runtime.disk, SystemDisk):
             runtime.disk.close()
+
+
+def _report(line: str) -> None:
+    echo(f"==> {line}", err=True)

@@ -92,7 +92,7 @@ async def redeem(
             server=given.get("server"),
         ),
     )
-    servers = [*invitation.servers, *await _configured_servers(given, runtime, report)]
+    servers = [*invitation.servers, *await configured_servers(given, runtime, report)]
     grant = await _ask(channel, servers, request, runtime, report)
     wall = runtime.clock.wall()
     if abs(wall - grant.issued_at) > CLOCK_SKEW:
@@ -130,7 +130,7 @@ def _stored_key(path: Path, disk: Disk) -> str:
     return key
 
 
-async def _configured_servers(
+async def configured_servers(
     given: Mapping[str, Any], runtime: Runtime, report: Callable[[str], None]
 ) -> list[str]:
     """The server ports of the hosts in ``retry_join``: an invitation can outlive its servers."""
@@ -141,7 +141,7 @@ async def _configured_servers(
         gossip = await join_addresses(given["retry_join"], runtime.offload)
         return [Listen(parse_address(each, port)[0], port).text for each in gossip]
     except (MembershipError, OSError, ValueError) as error:
-        report(f"Enrolling without retry_join: {error}")
+        report(f"Going on without retry_join: {error}")
         return []
 
 

@@ -44,6 +44,8 @@ class LocalHost:
         self._runtime = runtime
         self.held: Credentials | None = None
         """``None`` until an adopted host has its first grant."""
+        self._told_primary: Sequence[str] = ()
+        """Server ports at which another server of this datacenter has found the primary."""
 
     @property
     def _cluster(self) -> Cluster:
@@ -159,6 +161,7 @@ class LocalHost:
             addresses=tuple(dict.fromkeys(each for each in addresses if not is_any(each))),
             generation=held.grant.generation,
             enrolled_at=held.grant.enrolled_at,
+            primary_servers=held.grant.placement.primary_servers,
         )
 
     def application(self) -> Application:
@@ -177,7 +180,13 @@ class LocalHost:
         """Send ``request`` from a secondary's server to the primary. Raises RegistryError."""
         held = self.current()
         live = [each.rpc_address for each in self.primary_servers()]
-        return await self.channel(held).ask([*live, *held.grant.placement.primary_servers], request)
+        remembered = held.grant.placement.primary_servers
+        if told := [each for each in request.primary_servers if each not in remembered]:
+            self._told_primary = told[: renewal.REMEMBERED_SERVERS]
+        # Gossip cannot find a primary that was rebuilt at another address: it has another key.
+        join = self._agent.config.retry_join_wan
+        others = [] if live else [*self._told_primary, *await self._server_ports(join)]
+        return await self.channel(held).ask([*live, *others, *remembered], request)
 
     # -- the cluster -------------------------------------------------------------------------------
 
