@@ -6,6 +6,7 @@ Each variable is read as ``LICTOR_<NAME>`` and, if that is empty, as ``CONSUL_<N
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -70,7 +71,7 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         if not self.token_file:
             return self.token
         try:
-            return read_secret(self.token_file) or self.token
+            secret = read_secret(self.token_file)
         except ValueError as error:
             raise BadConnectionSettings(
                 f"the token file {self.token_file} is unusable: {error}"
@@ -78,6 +79,11 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         except OSError as error:
             reason = open_error(error, self.token_file)
             raise BadConnectionSettings(f"the token file is unusable: {reason}") from error
+        if not secret:  # as after a failed `command > file`; the other token may grant far more
+            sys.stderr.write(
+                f"Warning: the token file {self.token_file!r} is empty, so it is ignored\n"
+            )
+        return secret or self.token
 
 
 def variable(name: str, environment: Mapping[str, str] | None = None) -> str:
