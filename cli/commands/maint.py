@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from lictor import phrases
+from lictor.cli.api.local_services import put_service
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -69,12 +70,12 @@ def maint(
         return
     query = {"enable": "true" if enable else "false", "reason": reason if enable else None}
     verb = "enabling" if enable else "disabling"
-    path, kind, behind = "/v1/agent/maintenance", "node", ""
-    if service:
-        path = f"/v1/agent/service/maintenance/{service}"
-        kind, behind = "service", f' for "{service}"'
+    kind, behind = ("service", f' for "{service}"') if service else ("node", "")
     with error_prefix(f"Error {verb} {kind} maintenance"):
-        agent.put(path, query)
+        if service:
+            put_service(agent, "maintenance", service, query)
+        else:
+            agent.put("/v1/agent/maintenance", query)
     echo(f"{kind.capitalize()} maintenance is now {'en' if enable else 'dis'}abled{behind}")
 
 

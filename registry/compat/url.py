@@ -136,6 +136,24 @@ def is_printable(text: str) -> bool:
     return all(char.isprintable() or "\udc80" <= char <= "\udcff" for char in text)
 
 
+def path_problem(name: str) -> str:
+    """Why a path cannot end in ``name``, in words; empty if it can."""
+    if not is_printable(name):
+        return f"the character U+{ord(next(c for c in name if not is_printable(c))):04X}"
+    if clean_path(f"/{name}") != f"/{name}":
+        return 'a leading or double slash, or a "." or ".." segment'
+    return ""
+
+
+def id_warning(noun: str, id_: str) -> str:
+    """The warning for a service or check whose ID no path can end in; otherwise empty."""
+    problem = path_problem(id_)
+    return problem and (
+        f"the {noun} ID {quoted(id_)} has {problem}, which a URL's path cannot hold:"
+        " most clients cannot update or deregister it"
+    )
+
+
 def parse_bool(text: str) -> bool | None:
     """``text`` as Go's ``ParseBool`` reads it; ``None`` for anything else."""
     return strconv.BOOLEANS.get(text)

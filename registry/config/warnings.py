@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from lictor.registry.compat.url import id_warning
+
 from .agent import AgentConfig
 from .exposure import open_port_reason
 from .ignored_settings import no_effect
@@ -135,6 +137,8 @@ def about_service(service: Mapping[str, Any]) -> Iterator[str]:
     """The warnings about a service definition that has the API's names."""
     if (name := service.get("Name", "")) != name.strip():
         yield f'service "{name}": the white space around its name is part of the name'
+    if warning := id_warning("service", service.get("ID") or name):
+        yield warning
     for check in (service.get("Check", {}), *service.get("Checks", ())):
         yield from _several_types(check, f'a check of service "{service.get("Name", "")}"')
 

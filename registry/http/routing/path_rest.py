@@ -2,8 +2,9 @@
 
 A body can give a key, service, node or config entry such a name, but browsers, proxies and the
 router all rewrite or refuse it in a path. So the path ends in a placeholder, and the query has the
-text that belongs there. Only such names are accepted, and only by the routes of the web UI's pages:
-a rule about paths, in a proxy or a firewall, still holds for every name that a path can have.
+text that belongs there. Only such names are accepted, and only by the routes of the web UI's pages
+and of the agent's own services and checks: a rule about paths, in a proxy or a firewall, still
+holds for every name that a path can have.
 """
 
 from __future__ import annotations
@@ -23,10 +24,13 @@ _PREFIXES: Final = {
         "/v1/kv/", "/v1/config/", "/v1/health/service/", "/v1/health/connect/",
         "/v1/discovery-chain/", "/v1/internal/ui/node/", "/v1/session/node/",
         "/v1/lictor/history/", "/v1/lictor/rollback/", "/v1/lictor/traffic/history/",
-        "/v1/lictor/traffic/paths/",
+        "/v1/lictor/traffic/paths/", "/v1/agent/service/", "/v1/agent/health/service/",
     ),
     "DELETE": ("/v1/config/", "/v1/lictor/history/"),
-    "PUT": ("/v1/lictor/rollback/",),
+    "PUT": (
+        "/v1/lictor/rollback/", "/v1/agent/service/deregister/", "/v1/agent/service/maintenance/",
+        "/v1/agent/check/",
+    ),
     "POST": ("/v1/lictor/kv/",),
 }  # fmt: skip
 

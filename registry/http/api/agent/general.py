@@ -6,12 +6,14 @@ import json
 from collections.abc import Sequence
 from typing import Final, TypedDict, TypeVar
 
+import structlog
+
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.agent.mesh.sidecar import with_sidecar
 from lictor.registry.agent.responses import AgentMember, AgentService, LocalHealth
 from lictor.registry.compat.encoding import encode_json
-from lictor.registry.compat.url import quoted
+from lictor.registry.compat.url import id_warning, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.filter import CHECK_FIELDS, SERVICE_SELECTORS
 from lictor.registry.http.api.catalog.coordinate import shown_coordinate
@@ -42,6 +44,8 @@ from .bodies import AgentTokenBody, CheckUpdate
 from .responses import NO_HEALTH, AgentSelf, SelfConfig, UnknownServiceHealth
 
 T = TypeVar("T")
+
+log = structlog.get_logger("http")
 
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
 HEALTH_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
@@ -263,7 +267,18 @@ async def register_service(request: Request) -> Reply[Empty]:
         replace_existing_checks=_is_on(request, "replace-existing-checks"),
         token=request.token,
     )
-    return DONE
+    return _registered(
+        *(id_warning("service", each.id or each.name) for each in with_sidecar(definition)),
+        *(id_warning("check", each.check_id) for each in definition.all_checks),
+    )
+
+
+def _registered(*warnings: str) -> Reply[Empty]:
+    """The reply to a registration, with the first of ``warnings`` that is not empty."""
+    if not (warning := next(filter(None, warnings), "")):
+        return DONE
+    log.warning("registered an ID that no path can hold", warning=warning)
+    return Reply(headers={WARNINGS: json.dumps([warning])})
 
 
 @route("PUT", "/v1/agent/service/deregister/{service}", acl="service:write")
@@ -316,7 +331,7 @@ async def register_check(request: Request) -> Reply[Empty]:
     definition = await request.process_body(request.decode, CheckDefinition)
     agent_acl.require_new_check(request, definition)
     await request.agent.register_check(definition, token=request.token)
-    return DONE
+    return _registered(id_warning("check", definition.id or definition.name))
 
 
 @route("PUT", "/v1/agent/check/deregister/{check}", acl="node:write")
