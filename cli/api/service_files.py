@@ -19,7 +19,9 @@ from lictor.registry.config.warnings import about_service
 from lictor.registry.errors import InvalidConfig
 
 
-def read_definitions(paths: Sequence[str]) -> list[dict[str, Any]]:
+def read_definitions(
+    paths: Sequence[str], *, refuses_repeats: bool = False
+) -> list[dict[str, Any]]:
     """The services defined in files and directories, as API request bodies.
 
     Warnings go to stderr. A file that is neither ``.hcl`` nor ``.json`` is skipped with one.
@@ -30,7 +32,7 @@ def read_definitions(paths: Sequence[str]) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = []
     for path in paths:
         try:
-            defined = _defined_at(Path(path))
+            defined = _defined_at(Path(path), refuses_repeats=refuses_repeats)
         except InvalidConfig as error:
             raise Failure(f"Error: {error}") from error
         if not defined:
@@ -39,9 +41,14 @@ def read_definitions(paths: Sequence[str]) -> list[dict[str, Any]]:
     return found
 
 
-def _defined_at(path: Path) -> list[dict[str, Any]]:
+def _defined_at(path: Path, *, refuses_repeats: bool) -> list[dict[str, Any]]:
     layers = sources.collect(
-        [path], config_format=None, read=Path.read_bytes, names=os.listdir, warn=_warn
+        [path],
+        config_format=None,
+        read=Path.read_bytes,
+        names=os.listdir,
+        warn=_warn,
+        refuses_repeats=refuses_repeats,
     )
     given = [each for _, layer in layers for each in layer.get("services", ())]
     warn_about_ignored({"services": given}, sources.FILE, warn=_warn)

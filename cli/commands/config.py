@@ -10,7 +10,7 @@ from lictor import phrases
 from lictor.cli.api.intention_plan import warning_of_denials
 from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
-from lictor.cli.console.documents import as_json, parse_either
+from lictor.cli.console.documents import as_entry, parse_either
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.errors import Refused
@@ -107,10 +107,9 @@ def _read_entry(path: str) -> dict[str, Any]:
     failing = "Error reading the config entry"
     text = read_text_file(path, failing=failing)
     try:
-        document = parse_either(text)
+        entry: dict[str, Any] = as_entry(parse_either(text))
     except ValueError as error:
         raise Failure(f"Error in {path}: {error}") from error
-    entry: dict[str, Any] = as_json(document)
     return entry
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import Any
 
+from lictor.cli.api.local_services import put_service
 from lictor.cli.api.operator_access import for_service
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
+from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import INT, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -17,6 +19,7 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat.unsupported import PEERING
+from lictor.registry.compat.url import path_problem
 
 from .base import Group
 from .not_built import NotBuilt
@@ -73,7 +76,7 @@ def register(
     if args and (name or id):
         raise Failure("Error: FILE and the flags that define a service exclude each other")
     if args:
-        definitions = read_definitions(args)
+        definitions = read_definitions(args, refuses_repeats=True)
     else:
         described: dict[str, Any] = {
             "Kind": kind,
@@ -93,7 +96,9 @@ def register(
         with error_prefix(f'Error registering service "{label}"'):
             settings = for_service(agent.settings, label)
             client = agent if settings == agent.settings else HTTPClient(settings)
-            client.put("/v1/agent/service/register", body=one)
+            response = client.put("/v1/agent/service/register", body=one)
+        if not (args and path_problem(one.get("ID") or label)):  # reading the file has warned
+            echo_warnings(label, response)
         echo(f"Registered service: {label}")
 
 
@@ -135,7 +140,7 @@ def deregister(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
     for one in definitions:
         name = one.get("ID") or one.get("Name") or ""
         with error_prefix(f'Error deregistering service "{name}"'):
-            agent.put(f"/v1/agent/service/deregister/{name}")
+            put_service(agent, "deregister", name)
         echo(f"Deregistered service: {name}")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
@@ -17,13 +17,6 @@ StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 MAX_DEPTH: Final = 200
 TOO_DEEP: Final = f"it is nested deeper than {MAX_DEPTH} levels"
-
-LISTS: Final = frozenset(
-    "bind_addresses consumers default_allow entries envoy_extensions hash_policies header hosts"
-    " http_header listeners members overrides parents paths permissions query_param"
-    " retry_on_status_codes routes rules services sources splits targets".replace("_", "").split()
-)
-"""List-valued keys, without underscores: a single block under one is a one-item list."""
 
 
 def _shallow(document: T) -> T:
@@ -83,11 +76,11 @@ def json_syntax_error(text: str, error: json.JSONDecodeError) -> ValueError:
 
 
 def parse_hcl(text: str) -> dict[str, Any]:
-    """Parse HCL with :func:`lictor.registry.hcl.parse`. Raises ValueError with line and column."""
+    """Parse HCL, for :func:`as_json` or :func:`as_entry`. Raises ValueError with its position."""
     from lictor.registry.hcl import MalformedHCL, parse
 
     try:
-        return _shallow(parse(text, repeated=_refuse))
+        return _shallow(parse(text, skipped=_refuse, located=True))
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
     except MalformedHCL as error:
@@ -99,26 +92,47 @@ def parse_either(text: str) -> Any:
     return parse_json(text) if text.lstrip().startswith("{") else parse_hcl(text)
 
 
-def parse_entries(text: str) -> list[Any]:
-    """Parse config entries: one, a JSON list, or several under ``Entries``. Raises ValueError."""
-    found = parse_json(text) if text.lstrip().startswith("[") else as_json(parse_either(text))
+def split_entries(text: str) -> list[Any]:
+    """Parse one entry, a JSON list, or several under ``Entries``, for :func:`as_entry`.
+
+    Raises:
+        ValueError: the syntax is invalid.
+    """
+    from lictor.registry.hcl.parser import given_twice
+
+    found = parse_json(text) if text.lstrip().startswith("[") else parse_either(text)
     if isinstance(found, list):
         return found
-    several = found.get("Entries", found.get("entries")) if isinstance(found, dict) else None
-    return several if isinstance(several, list) and len(found) == 1 else [found]
+    several = found.get("Entries", found.get("entries"))
+    if not isinstance(several, list) or len(found) != 1:
+        return [found]
+    [key] = found
+    if getattr(key, "lost", ()):
+        _refuse(given_twice(key))
+    return several
 
 
-def as_json(value: Any, key: str = "") -> Any:
-    """Convert HCL blocks to JSON objects, or to lists under the keys in :data:`LISTS`."""
-    from lictor.registry.hcl import Blocks
+def parse_entries(text: str) -> list[Any]:
+    """The config entries in ``text``, as JSON values. Raises ValueError."""
+    return [as_entry(each) for each in split_entries(text)]
 
-    if isinstance(value, dict):
-        return {name: as_json(inner, name) for name, inner in value.items()}
-    if isinstance(value, Blocks) and key.replace("_", "").lower() not in LISTS:
-        return {name: as_json(inner, name) for block in value for name, inner in block.items()}
-    if isinstance(value, list):
-        return [as_json(inner) for inner in value]
-    return value
+
+def as_entry(parsed: Any, other_kinds: Mapping[str, type] | None = None) -> Any:
+    """:func:`as_json` for a config entry, or for an item of ``other_kinds``."""
+    from lictor.registry.config_entries.hcl_blocks import BODIES, entry_document
+
+    return entry_document(parsed, {**BODIES, **(other_kinds or {})})
+
+
+def as_json(parsed: Any, hint: Any) -> Any:
+    """Convert HCL blocks to objects, or to lists where the type ``hint`` has one.
+
+    Raises:
+        ValueError: a key has two values.
+    """
+    from lictor.registry.hcl.typed import Converter
+
+    return Converter().convert(parsed, hint)
 
 
 def as_struct(value: Any, struct: type[StructT], *, ignoring: Collection[str] = ()) -> StructT:

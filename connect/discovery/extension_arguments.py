@@ -6,7 +6,8 @@ Source: the arguments are those in Consul's reference of the two extensions.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, Literal, TypeVar
+from functools import cache
+from typing import Any, Final, Literal, TypeVar, get_origin
 
 import msgspec
 
@@ -32,8 +33,6 @@ STATUSES: Final = frozenset(
     | {426, 428, 429, 431, *range(500, 509), 510, 511}
 )
 """Source: Envoy's ``StatusCode``."""
-LISTS: Final = ("allowed", "initialmetadata", "headerstoadd", "dynamicmetadata", "metadatacontext")
-"""Prefixes of the arguments that are lists; elsewhere a list is how HCL wraps a block."""
 
 
 class _Arguments(
@@ -235,7 +234,14 @@ def _normalized(value: Any, key: str = "") -> Any:
     if not isinstance(value, list):
         return value
     items = [_normalized(each) for each in value]
-    return items[0] if len(items) == 1 and not key.startswith(LISTS) else items
+    return items[0] if len(items) == 1 and key not in _lists() else items
+
+
+@cache
+def _lists() -> frozenset[str]:
+    """The arguments that are lists; elsewhere a list is how HCL wraps a block."""
+    fields = (each for cls in _Arguments.__subclasses__() for each in msgspec.structs.fields(cls))
+    return frozenset(each.encode_name for each in fields if get_origin(each.type) is tuple)
 
 
 def _parsed(arguments: dict[str, Any], shape: type[T]) -> T:

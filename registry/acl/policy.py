@@ -5,7 +5,7 @@ Source: behaviour observed on Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, Literal, TypeAlias
@@ -167,17 +167,22 @@ def rules_problem(rules: str) -> str:
     check_size(rules)
     try:
         validate_rules(rules)
-        if problem := repeated_key(rules):
+        if problem := repeated_key(rules, skipped=_refuse):
             return f"Rules: {problem}"
     except Refused as error:
         return str(error)
     return ""
 
 
-def repeated_key(text: str) -> str:
+def _refuse(problem: str) -> None:
+    raise Refused(f"Rules: {problem}")
+
+
+def repeated_key(text: str, *, skipped: Callable[[str], None] | None = None) -> str:
     """The first key with two values, of which only one counts, in words. Raises MalformedHCL."""
     found: list[str] = []
-    items = (parse_json if text.lstrip().startswith("{") else parse)(text, repeated=found.append)
+    parser = parse_json if text.lstrip().startswith("{") else parse
+    items = parser(text, repeated=found.append, skipped=skipped)
     return next(chain(found, _respelled_keys(items)), "")
 
 

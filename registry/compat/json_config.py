@@ -14,23 +14,16 @@ class MalformedJSON(RegistryError):
     """The text is not a JSON object."""
 
 
-def parse_json(text: str, *, repeated: Callable[[str], None] = lambda _: None) -> dict[str, Any]:
+def parse_json(
+    text: str, *, members: Callable[[list[tuple[str, Any]]], dict[str, Any]] = dict
+) -> dict[str, Any]:
     """The object in ``text``; an empty one for ``null`` and for an empty text, as in Consul.
 
-    ``repeated`` is called with a message for each key whose earlier value is lost.
+    ``members`` makes each object from its keys and values.
 
     Raises:
         MalformedJSON: it is not JSON, or not an object.
     """
-
-    def members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        found: dict[str, Any] = {}
-        for key, member in pairs:
-            if found.get(key, member) != member:
-                repeated(f'the key "{key}" is given twice')
-            found[key] = member
-        return found
-
     try:
         value = json.loads(
             text if text.strip() else "null",

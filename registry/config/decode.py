@@ -11,6 +11,8 @@ from typing import Any
 from lictor.registry.compat.error_text import problem_list
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hcl import Blocks
+from lictor.registry.hcl.parser import given_twice
+from lictor.registry.hcl.typed import plain
 
 from .schema import Kind, ListOf, MapOf, Shape
 
@@ -41,15 +43,13 @@ def decode(raw: dict[str, Any], shape: Shape, *, source: str) -> dict[str, Any]:
     return found
 
 
-def plain(value: Any) -> Any:
-    """Converts the HCL blocks in an opaque value: one block to an object, several to a list."""
-    if isinstance(value, Blocks) and len(value) == 1:
-        return plain(value[0])
-    if isinstance(value, list):
-        return [plain(element) for element in value]
-    if isinstance(value, dict):
-        return {key: plain(element) for key, element in value.items()}
-    return value
+def valid_part(raw: dict[str, Any], shape: Shape) -> dict[str, Any]:
+    """As :func:`decode`, but leaves out what is invalid."""
+    return _Decoder().object(raw, shape, "")
+
+
+def _is_list(kind: Kind) -> bool:
+    return isinstance(kind, ListOf) or kind == "objects"
 
 
 class _Decoder:
@@ -63,9 +63,12 @@ class _Decoder:
         exact = {name for name in raw if name in shape.fields}
         unknown: list[str] = []
         for key, value in raw.items():
-            name = shape.canonical(key)
+            name = shape.canonical(str(key))
             if name is None or name in found or (name != key and name in exact):
                 unknown.append(f"{path}.{key}" if path else key)
+            elif isinstance(value, Blocks) and len(value) > 1 and not _is_list(shape.fields[name]):
+                where = f"{path}.{name}" if path else name
+                self.wrong.append(f"'{where}' must be an object: {given_twice(key)}")
             elif value is not None:
                 decoded = self.value(value, shape.fields[name], f"{path}.{name}" if path else name)
                 if decoded is not None:
@@ -84,15 +87,15 @@ class _Decoder:
             case MapOf(shape):
                 mapping = self._mapping(value, path) or {}
                 entries = {
-                    key: self.value(entry, shape, f"{path}[{key}]")
+                    str(key): self.value(entry, shape, f"{path}[{key}]")
                     for key, entry in mapping.items()
                 }
                 return {key: entry for key, entry in entries.items() if entry is not None}
             case "objects":
-                return [plain(entry) for _, entry in self._objects(value, path)]
+                return [self._opaque(entry, at) for at, entry in self._objects(value, path)]
             case "strings":
                 return [
-                    self._scalar(element, "string", f"{path}[{at}]")
+                    self._scalar(element, "string", f"{path}[{at}]") or ""
                     for at, element in enumerate(self._sequence(value, path))
                 ]
             case "any":
@@ -101,11 +104,22 @@ class _Decoder:
             case "map" | "durations" | "headers":
                 inner = "strings" if kind == "headers" else "string"
                 return {
-                    key: self.value(entry, inner, f"{path}[{key}]")
+                    str(key): self.value(entry, inner, f"{path}[{key}]")
                     for key, entry in (self._mapping(value, path) or {}).items()
                 }
             case str():
                 return self._scalar(value, kind, path)
+
+    def _opaque(self, value: dict[str, Any], path: str) -> Any:
+        if not path.startswith("config_entries."):
+            return plain(value)
+        from lictor.registry.config_entries.hcl_blocks import entry_document  # few files have any
+
+        try:
+            return entry_document(value, is_lenient=True)
+        except ValueError as error:
+            self.wrong.append(f"{path}: {error}")
+            return None
 
     def _mapping(self, value: Any, path: str) -> dict[str, Any] | None:
         if isinstance(value, list) and len(value) == 1:

@@ -9,14 +9,16 @@ from typing import Any, Final
 from lictor.registry import hcl
 from lictor.registry.compat.json_config import MalformedJSON, parse_json
 from lictor.registry.errors import InvalidConfig
+from lictor.registry.hcl.parser import Name, given_twice
 from lictor.runtime.os_text import open_error
 from lictor.runtime.text import NotText, decode_text
 
 from .agent import AgentConfig
-from .decode import decode
+from .decode import decode, valid_part
 from .definitions import CHECK, SERVICE
 from .ignored_settings import no_effect
 from .legacy import LEGACY, lookup, put, take
+from .repeats import drops_restriction, repeats_in
 from .schema import Kind, ListOf, MapOf, Shape, shape_of
 
 FORMATS: Final = ("hcl", "json")
@@ -68,6 +70,7 @@ def collect(
     read: Callable[[Path], bytes],
     names: Callable[[Path], Sequence[str]],
     warn: Callable[[str], None],
+    refuses_repeats: bool = False,
 ) -> list[tuple[str, dict[str, Any]]]:
     """The name and the settings of each file, in order; a directory expands to the files in it.
 
@@ -83,7 +86,9 @@ def collect(
             if kind is None:
                 warn(f"skipping {name}: rename it to *.hcl or *.json, or give -config-format")
                 continue
-            settings = parse(content, source=name, kind=kind, warn=warn)
+            settings = parse(
+                content, source=name, kind=kind, warn=warn, refuses_repeats=refuses_repeats
+            )
             if settings.get("file_relative_paths"):
                 _anchor(settings, Path(name).absolute().parent)
             found.append((name, settings))
@@ -126,29 +131,59 @@ def _expand(
 
 
 def parse(
-    content: bytes | str, *, source: str, kind: str, warn: Callable[[str], None]
+    content: bytes | str,
+    *,
+    source: str,
+    kind: str,
+    warn: Callable[[str], None],
+    refuses_repeats: bool = False,
 ) -> dict[str, Any]:
     """Parses one file and checks it against the schema.
+
+    A key with two values gets a warning, unless ``refuses_repeats`` or a restriction is lost.
 
     Raises:
         InvalidConfig: it is invalid; the message begins with ``source``.
     """
 
-    def repeated(message: str) -> None:
-        warn(f"{source}: {message}; only the last value is used")
+    def lost(problem: str, effect: str = "the text around it is ignored") -> None:
+        if refuses_repeats:
+            raise InvalidConfig(f"{source}: {problem}")
+        warn(f"{source}: {problem}; {effect}")
 
     try:
         text = content if isinstance(content, str) else decode_text(content)
-        is_json = kind == "json" or text.lstrip().startswith("{")
-        raw = (parse_json if is_json else hcl.parse)(text, repeated=repeated)
+        if kind == "json" or text.lstrip().startswith("{"):
+            raw = parse_json(text, members=_members)
+        else:
+            raw = hcl.parse(text, skipped=lost, located=True)
     except (hcl.MalformedHCL, MalformedJSON, NotText) as error:
         raise InvalidConfig(f"{source}: {error}") from error
+    repeats = list(repeats_in(raw))
     _share(raw, warn)
     found = decode(raw, FILE, source=source)
+    for repeat in repeats:
+        problem = given_twice(repeat.key)
+        if drops_restriction(repeat, valid_part(repeat.as_file(), FILE), found):
+            raise InvalidConfig(
+                f"{source}: {problem}, and the last value drops a restriction; give the key once"
+            )
+        lost(problem, "only the last value is used")
     for one, many in (("service", "services"), ("check", "checks")):
         if one in found:
             found.setdefault(many, []).append(found.pop(one))
     return found
+
+
+def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """A JSON object, in which the key of a lost value is a ``Name``."""
+    found: dict[str, Any] = {}
+    names: dict[str, Name] = {}
+    for key, member in pairs:
+        if found.get(key, member) != member:
+            names.setdefault(key, Name(key)).lost += (found[key],)
+        found[key] = member
+    return {names.get(key, key): member for key, member in found.items()}
 
 
 def _share(raw: dict[str, Any], warn: Callable[[str], None]) -> None:
@@ -156,11 +191,15 @@ def _share(raw: dict[str, Any], warn: Callable[[str], None]) -> None:
     ours: dict[str, Any] = {}
     others: list[str] = []
     for given in _blocks(take(raw, "snapshot_agent")):
-        others += [group for group in given if group not in _SHARED]
+        others += [str(group) for group in given if group not in _SHARED]
         for group, inner in _SHARED.items():
             for block in _blocks(given.get(group)):
                 shared = {key: value for key, value in block.items() if key in inner}
-                ours.setdefault(group, {}).update(shared)
+                merged = ours.setdefault(group, {})
+                for key, value in shared.items():
+                    if merged.get(key, value) != value:
+                        warn(f"snapshot_agent: {given_twice(key)}; only the last value is used")
+                    merged[key] = value
                 others += [f"{group}.{key}" for key in block if key not in inner]
     for path in others:
         warn(no_effect(f"snapshot_agent.{path}", "It belongs to Consul's snapshot agent."))

@@ -34,11 +34,16 @@ _SIMPLE_MEMBER: Final = re.compile(
 
 
 def parse_json(
-    text: str, limit: Limit | None = None, *, repeated: Callable[[str], None] | None = None
+    text: str,
+    limit: Limit | None = None,
+    *,
+    repeated: Callable[[str], None] | None = None,
+    skipped: Callable[[str], None] | None = None,
 ) -> dict[str, Any]:
     """Parses the object in ``text`` and ignores what follows it.
 
-    ``repeated`` is called with a message for each key whose earlier value is lost.
+    ``repeated`` is called with a message for each key whose earlier value is lost, and ``skipped``
+    if more keys follow the object.
 
     Raises:
         MalformedHCL: the syntax is invalid.
@@ -46,7 +51,10 @@ def parse_json(
     """
     reader = _Reader(text, limit, repeated)
     reader.expect("LBRACE")
-    return reader.object(1)
+    found = reader.object(1)
+    if skipped is not None and '"' in reader.rest():
+        skipped(str(reader.error("the object ends here, but more keys follow")))
+    return found
 
 
 class _Reader:
@@ -72,6 +80,9 @@ class _Reader:
         self.token = match[self.kind]
         self._at = match.end()
         return self.kind
+
+    def rest(self) -> str:
+        return self._text[self._at :]
 
     def expect(self, kind: str) -> None:
         if self.read() != kind:

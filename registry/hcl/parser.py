@@ -35,6 +35,20 @@ class Blocks(list[dict[str, Any]]):
     __slots__ = ()
 
 
+class Name(str):
+    """A key that knows where it was last given, and the earlier values that it has lost."""
+
+    position = ""
+    """Such as ``line 2, column 1``; empty in JSON."""
+    lost: tuple[Any, ...] = ()
+
+
+def given_twice(key: str) -> str:
+    """The error for a repeated ``key``, with its position if that is known."""
+    position = key.position if isinstance(key, Name) else ""
+    return f'{position}{": " * bool(position)}the key "{key}" is given twice'
+
+
 class _EndOfText(Exception):
     """The text ended where an item could begin."""
 
@@ -44,16 +58,19 @@ def parse(
     limit: input_limits.Limit | None = None,
     *,
     repeated: Callable[[str], None] | None = None,
+    skipped: Callable[[str], None] | None = None,
+    located: bool = False,
 ) -> dict[str, Any]:
     """Parses ``text`` into strings, ints, floats, bools, lists, and :class:`Blocks` of dicts.
 
-    ``repeated`` is called with a message for each key whose earlier value is lost.
+    ``repeated`` is called with a message for each key whose earlier value is lost, and ``skipped``
+    for malformed text that is dropped, as in Consul. With ``located``, each key is a :class:`Name`.
 
     Raises:
         MalformedHCL: the syntax is invalid.
         TooLarge: it has more tokens than ``limit``; a simple block counts as one.
     """
-    reader = _Reader(text, limit, repeated)
+    reader = _Reader(text, limit, repeated, skipped, located=located)
     try:
         items = reader.items(inside=False)
     except MalformedHCL as error:
@@ -79,8 +96,16 @@ class _Reader:
     """A recursive descent parser with one token of look-ahead."""
 
     def __init__(
-        self, text: str, limit: input_limits.Limit | None, repeated: Callable[[str], None] | None
+        self,
+        text: str,
+        limit: input_limits.Limit | None,
+        repeated: Callable[[str], None] | None,
+        skipped: Callable[[str], None] | None,
+        *,
+        located: bool,
     ) -> None:
+        self._located = located
+        self._skipped = skipped
         self._repeated = repeated
         self.scanner = Scanner(text, limit)
         self._ahead: Token | None = None
@@ -104,11 +129,12 @@ class _Reader:
 
     def items(self, *, inside: bool) -> dict[str, Any]:
         found: dict[str, Any] = {}
+        names: dict[str, Name] = {}
         try:
             while not (inside and self._skip("RBRACE")):
-                if not inside:
+                if not (inside or self._located):
                     self._simple_blocks(found)
-                self._item(found)
+                self._item(found, names)
                 self._skip("COMMA")
         except _EndOfText:
             pass
@@ -118,10 +144,12 @@ class _Reader:
         for kind, label, items in self.scanner.simple_blocks(self._ahead):
             self._ahead = None
             if not isinstance(blocks := into.get(kind), Blocks):
+                if self._repeated is not None and blocks:
+                    self._repeated(given_twice(kind))
                 blocks = into[kind] = Blocks()
             blocks.append({label: Blocks((items,))})
 
-    def _item(self, into: dict[str, Any]) -> None:
+    def _item(self, into: dict[str, Any], names: dict[str, Name]) -> None:
         keys = self._keys()
         if self._last.kind == "ASSIGN":
             value = self._value(self._scan())
@@ -130,11 +158,23 @@ class _Reader:
         else:
             raise self._error(keys[0], 'expected "=" or an opening brace after this name')
         for label in keys[:0:-1]:
-            value = Blocks([{_name(label): value}])
-        name = _name(keys[0])
-        if self._repeated is not None and replaces(value, into.get(name, value)):
-            self._repeated(str(self._error(keys[0], f'the key "{name}" is given twice')))
+            value = Blocks([{self._name(label, {}): value}])
+        name = self._name(keys[0], names)
+        if name in into and replaces(value, into[name]):
+            if isinstance(name, Name):
+                name.lost += (into[name],)
+            if self._repeated is not None:
+                self._repeated(str(self._error(keys[0], f'the key "{name}" is given twice')))
         put(into, name, value)
+
+    def _name(self, key: Token, names: dict[str, Name]) -> str:
+        """The text of ``key``. ``names`` has the earlier keys of the same object."""
+        text = string_value(key.text) if key.kind == "STRING" else key.text
+        if not self._located:
+            return text
+        name = names.setdefault(text, Name(text))
+        name.position = self.scanner.position(key.at)
+        return name
 
     def _keys(self) -> list[Token]:
         """Read up to the ``=`` or ``{`` after the keys, which is then ``_last``."""
@@ -166,6 +206,8 @@ class _Reader:
             case "LBRACK":
                 return self._list()
             case "EOF":
+                if self._skipped is not None:
+                    self._skipped(str(self._error(token, 'the last "=" has no value')))
                 raise _EndOfText
             case kind:
                 raise self._error(
@@ -207,6 +249,8 @@ class _Reader:
             raise cause or self._error(
                 token, f"expected a closing brace, but found {describe(token.kind)}"
             )
+        if cause is not None and self._skipped is not None:
+            self._skipped(str(cause))
         self._depth -= 1
         return found
 
@@ -241,10 +285,6 @@ class _Reader:
                         "quotes",
                     )
             need_comma = True
-
-
-def _name(key: Token) -> str:
-    return string_value(key.text) if key.kind == "STRING" else key.text
 
 
 def _key_error(kind: str, keys: int) -> str | None:

@@ -55,6 +55,7 @@ _NUMBER: Final = re.compile(
     r"|(?P<int>[0-9]+))"
 )
 _HEREDOC: Final = re.compile(r"<<-?(?P<anchor>\w+)\r?\n")
+_SPACED_HEREDOC: Final = re.compile(r"<<-?\w++(?=[^\S\n]++\n)")
 _ESCAPE: Final = re.compile(
     r"[abfnrtv\\\"]|[0-7]{3}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}"
 )
@@ -238,7 +239,10 @@ class Scanner:
         text = self._text
         opening = _HEREDOC.match(text, at)
         if opening is None:
-            self._fail(at + 1, "a heredoc starts with <<NAME at the end of a line")
+            if spaced := _SPACED_HEREDOC.match(text, at):
+                self._fail(spaced.end(), "remove the white space after the heredoc's <<NAME")
+            else:
+                self._fail(at + 1, "a heredoc starts with <<NAME at the end of a line")
             return text[at]
         self._fail(at, f"this heredoc has no closing line {opening['anchor']}")
         return text[at:]

@@ -94,6 +94,8 @@ def test_a_service_is_registered_however_it_is_spelled(run, name, text):
         ("services", "a.json", '{"service": {},}', "comma"),
         ("services", "a.json", '// web\n{"service": {}}', "JSON has no comments"),
         ("services", "a.json", "{}", 'defines no "service"'),
+        ("services", "a.hcl", "service { port = 1\nport = 2 }", "line 2"),
+        ("config", "a.hcl", "Kind = <<EOF \nmesh\nEOF\n", "white space"),
         ("services", "a.txt", 'service { name = "a" }', "*.hcl or *.json"),
         ("validate", "a.txt", 'data_dir = "/d"', "*.hcl or *.json"),
         (
@@ -171,3 +173,10 @@ def test_a_mistyped_resource_gets_a_warning(run):
 
 def test_an_empty_file_of_rules_gets_a_warning(run):
     assert "has no rules" in run("policy", "\n")[0].stderr
+
+
+def test_an_empty_token_file_is_pointed_out(lictor, agent, tmp_path):
+    agent.answers["PUT /v1/kv/a"] = True
+    (tmp_path / "token").write_text("\n")
+    outcome = lictor("kv", "put", f"-token-file={tmp_path / 'token'}", "a", "1")
+    assert (outcome.code, outcome.stderr.count("is empty")) == (0, 1)

@@ -21,6 +21,10 @@ An agent reads HCL or JSON files (`-config-file`, `-config-dir`), then HCL fragm
 [flags](cli/agent.md). For a scalar the last source wins, lists are appended, and maps are
 merged by key. An unknown key is an error. `lictor validate` checks files without starting an agent.
 
+Give each key once in a file. If a key has two values, the last one counts, with a warning. The file
+is refused if that drops a restriction, such as a `deny`, a blocked endpoint or the verification of
+certificates.
+
 The names are Consul's. *Reload* means that `lictor reload` or SIGHUP applies a change; other
 settings need a restart. Keys of Consul that Lictor does not implement are listed at the end, as
 [refused](#refused) or [without effect](#without-effect).

@@ -8,9 +8,12 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from http import HTTPStatus
 from typing import Any, Final
 
+from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.error_codes import ErrorCode
 from lictor.process.errors import error_prefix
 from lictor.registry.model.apply import POLICY, ROLE, WriteProblem
 
@@ -76,15 +79,27 @@ def holders_of(agent: HTTPClient, item: Item) -> str:
 
 def write_acl_item(agent: HTTPClient, change: Change) -> bool:
     """Write ``change``, unless the record has changed. The ACL routes have no check-and-set."""
-    now = next(read_acl_items(agent, {change.id}), None)
+    path = f"/v1/acl/{NOUNS[change.item.kind]}"
+    now = _read_by_name(agent, change.item)
     if (now.modify_index if now else 0) != change.index:
         return False
-    path = f"/v1/acl/{NOUNS[change.item.kind]}" + (f"/{_uuid(now)}" if now else "")  # I2
+    path += f"/{_uuid(now)}" if now else ""  # I2
     if change.new is None:
         agent.delete(path)
     else:
         agent.put(path, body=change.new.document)
     return True
+
+
+def _read_by_name(agent: HTTPClient, item: Item) -> Item | None:
+    try:
+        response = agent.get(f"/v1/acl/{NOUNS[item.kind]}/name/{item.name}")
+    except Refused as refused:
+        # An unknown token has the same code as a missing policy; the write then reports it.
+        if refused.status == HTTPStatus.NOT_FOUND or refused.code is ErrorCode.ACL_NOT_FOUND:
+            return None
+        raise
+    return acl_item(item.kind, response.decode(dict[str, Any]))
 
 
 def _uuid(stored: Item) -> str:

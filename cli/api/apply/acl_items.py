@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from lictor.cli.console.documents import as_struct
 from lictor.process.json_output import to_json
+from lictor.registry.limits import input_limits
 from lictor.registry.model import acl
 from lictor.registry.model.apply import POLICY, ROLE
 from lictor.registry.model.records import Record
@@ -36,9 +37,15 @@ class _Link(Record, frozen=True, kw_only=True):
     name: str
 
 
+TYPES: Final[dict[str, type]] = {POLICY: _Policy, ROLE: _Role}
+
+
 def written_item(kind: str, fields: Mapping[str, Any]) -> Item:
     """The policy or role in a file. Raises RegistryError or ValueError if it is invalid."""
-    return acl_item(kind, msgspec.to_builtins(_policy(fields) if kind == POLICY else _role(fields)))
+    record = _policy(fields) if kind == POLICY else _role(fields)
+    document = msgspec.json.decode(msgspec.json.encode(record))
+    input_limits.check_entry(document)
+    return acl_item(kind, document)
 
 
 def acl_item(kind: str, document: Mapping[str, Any]) -> Item:
@@ -81,8 +88,10 @@ def _policy(fields: Mapping[str, Any]) -> _Policy:
     check_policy_name(policy.name, allows_slash="/" in policy.name)
     if policy.name.lower() == "global-management" or policy.name.lower().startswith("builtin/"):
         raise ValueError(f'the name "{policy.name}" is reserved for a built-in policy')
-    if problem := rules_problem(policy.rules) or ignored_key(policy.rules):
+    if problem := rules_problem(policy.rules):
         raise ValueError(problem)
+    if problem := ignored_key(policy.rules):
+        raise ValueError(f"{problem}; remove it, or correct its spelling")
     return policy
 
 

@@ -9,14 +9,14 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
 from lictor.cli.console.diff import invisible_in
-from lictor.cli.console.documents import parse_entries
+from lictor.cli.console.documents import as_entry, split_entries
 from lictor.cli.console.formats import read_file, read_text, read_text_file
 from lictor.process.errors import Failure
 from lictor.registry.config_entries.validation import kind_of
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.apply import ACL_KINDS, INVENTORY_PREFIX, KV
 
-from .acl_items import written_item
+from .acl_items import TYPES, written_item
 from .changes import Item, entry_item
 from .expansion import PARSERS, expand
 from .files import IGNORE_FILE, Files, patterns
@@ -119,9 +119,21 @@ class Folder:
         return Item(KV, key, content)
 
 
-def _item(document: dict[str, Any]) -> Item:
-    kind, fields = kind_of(document)
-    return written_item(kind, fields) if kind in ACL_KINDS else entry_item(document)
+def _item(parsed: dict[str, Any]) -> Item:
+    try:
+        document = as_entry(parsed, TYPES)
+        kind, fields = kind_of(document)
+        return written_item(kind, fields) if kind in ACL_KINDS else entry_item(document)
+    except (RegistryError, ValueError) as error:
+        raise ValueError(f"{_label(parsed)}: {error}") from error
+
+
+def _label(parsed: dict[str, Any]) -> str:
+    """An item that may be invalid, such as ``acl-policy/billing (line 7)``."""
+    named = {key.lower(): value for key, value in parsed.items() if isinstance(value, str)}
+    label = "/".join(named[key] for key in ("kind", "name") if key in named) or "an item"
+    line = getattr(next(iter(parsed)), "position", "").partition(",")[0]
+    return f"{label} ({line})" if line else label
 
 
 def _entries(file: Path) -> list[Item]:
@@ -129,9 +141,9 @@ def _entries(file: Path) -> list[Item]:
     if not text.strip():
         raise Failure(f"Error in {file}: it is empty")
     try:
-        documents = parse_entries(text)
+        documents = split_entries(text)
         if not all(isinstance(each, dict) and {"Kind", "kind"} & set(each) for each in documents):
             raise Failure(f"Error in {file}: a config entry needs a Kind", NOT_AN_ENTRY)
         return [_item(document) for document in documents]
-    except (RegistryError, ValueError) as error:
+    except ValueError as error:
         raise Failure(f"Error in {file}: {error}") from error

@@ -38,6 +38,6 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 def parse_layout(text: str, path: str) -> Layout:
     """The settings in ``text``. Raises Failure."""
     try:
-        return as_struct(as_json(parse_either(text)), Layout)
+        return as_struct(as_json(parse_either(text), Layout), Layout)
     except ValueError as error:
         raise Failure(f"Error in {path}: {error}") from error

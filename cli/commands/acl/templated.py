@@ -6,9 +6,11 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
-from lictor.cli.console.documents import parse_either
+from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, read_text_file
 from lictor.client.http.blocking import HTTPClient
@@ -113,12 +115,20 @@ def _policy(name: str, values: Object) -> Object:
     return {"TemplateName": name} | ({"TemplateVariables": values} if values else {})
 
 
+class _Variables(msgspec.Struct):
+    name: str
+
+
+_Uses = dict[str, list[_Variables]]
+
+
 def _from_file(path: str) -> list[Object]:
     """Read a map from template names to lists of variables, in ``TemplatedPolicy`` or bare."""
+    text = read_text_file(path, failing="Error reading the templated policies")
     try:
-        document = parse_either(
-            read_text_file(path, failing="Error reading the templated policies")
-        )
+        parsed = parse_either(text)
+        is_wrapped = "TemplatedPolicy" in parsed
+        document = as_json(parsed, dict[str, list[_Uses]] if is_wrapped else _Uses)
     except ValueError as error:
         raise Failure(f"Error in {path}: {error}") from error
     found = []

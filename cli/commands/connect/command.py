@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import msgspec
+
 from lictor import phrases
 from lictor.cli.api.intentions import all_intentions, between, find, refuse_duplicate, write
 from lictor.cli.api.settings import Http
@@ -85,6 +87,14 @@ def get_config(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     echo_data(to_json(shown, indent="\t"))
 
 
+class _ProviderSettings(msgspec.Struct):
+    """The servers read these keys in any spelling, so two spellings are one key."""
+
+
+class _ConfigurationFile(msgspec.Struct):
+    config: _ProviderSettings
+
+
 @ca.command("set-config", http=Http.SERVER, summary="Update the CA configuration")
 @flag("-config-file", TEXT, "A file with the new configuration, in JSON or HCL.", default="")
 @flag("-force-without-cross-signing", BOOL, "Rotate even if the old root cannot cross-sign.")
@@ -104,7 +114,7 @@ def set_config(
         raise Failure("Error: give the new configuration with -config-file")
     text = read_text_file(config_file, failing="Error reading -config-file")
     try:
-        config = as_json(parse_either(text))
+        config = as_json(parse_either(text), _ConfigurationFile)
     except ValueError as error:
         raise Failure(f"Error in {config_file}: {error}") from error
     if not isinstance(config, dict):

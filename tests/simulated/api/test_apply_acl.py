@@ -181,3 +181,48 @@ async def test_policies_are_applied_only_in_the_primary(cluster, lictor, tmp_pat
     assert (code, "-datacenter=dc1" in text, "p" in stored(cluster)) == (1, True, False), text
     assert (await lictor(cluster, "apply", "-datacenter=dc1", tmp_path, at="far")).code == 0
     assert "p" in stored(cluster)
+
+
+@with_acls(1)
+async def test_a_role_takes_blocks_and_no_write_lists_the_others(cluster, lictor, tmp_path):
+    async def requests_for(count):
+        names = [f"p{count}-{n}" for n in range(count)]
+        policies = "".join(
+            f'Entries {{ Kind = "acl-policy" Name = "{n}" Rules = "" }}' for n in names
+        )
+        links = "".join(f'Policies {{ Name = "{name}" }}' for name in names)
+        file = tmp_path / "team.hcl"
+        file.write_text(f'{policies} Entries {{ Kind = "acl-role" Name = "team" {links} }}')
+        targets = []
+
+        def record(send, method, target):
+            targets.append(target.partition("?")[0])
+            return send()
+
+        code, text = await lictor(cluster, "apply", file, through=record)
+        assert (code, len(stored(cluster)["team"].policies)) == (0, count), text
+        return targets.count("/v1/acl/policies") + targets.count("/v1/acl/roles")
+
+    assert await requests_for(1) == await requests_for(6)
+
+
+@pytest.mark.parametrize(
+    ("item", "reason"),
+    [
+        (policy("billing", 'key "a" {'), "line 1"),
+        (policy("billing", Datacenters="dc1"), "Datacenters"),
+        (policy("billing", 'namespace "a" {}'), "remove"),
+        (
+            policy("billing", 'key = [{ a { policy = "deny" } }] key "" { policy = "read" }'),
+            "twice",
+        ),
+        (policy("billing", '{"operator": "read"}, "acl": "deny"}'), "more keys"),
+        (role("team", ServiceIdentities=[{"ServiceName": f"s{n}"} for n in range(1025)]), "1024"),
+    ],
+)
+@with_acls(1)
+async def test_an_invalid_item_is_named_before_any_write(cluster, lictor, tmp_path, item, reason):
+    code, text = await lictor(cluster, "apply", write(tmp_path, policy("fine"), item))
+    assert (code, "fine" in stored(cluster)) == (1, False)
+    assert f"{item['Kind']}/{item['Name']}" in text
+    assert reason in text
