@@ -59,6 +59,8 @@ class Wire:
         """The slow or lossy uplinks, by the address of their host."""
         self.cut: set[tuple[str, str]] = set()
         """Directed links, by address, on which nothing arrives."""
+        self.unrouted: set[str] = set()
+        """Addresses that their hosts have, but that carry no traffic yet."""
         self.context = contextvars.Context()
         """The context of the wire's own callbacks, which belong to no host."""
         self.pipes: list[Pipe] = []
@@ -68,6 +70,12 @@ class Wire:
         """A random one-way latency in seconds."""
         delay = self.rng.uniform(*self.latency)
         return delay / 10 if source == target else delay
+
+    def is_cut(self, source: str, target: str) -> bool:
+        """Whether nothing from ``source`` arrives at ``target``."""
+        if (source, target) in self.cut:
+            return True
+        return source != target and (source in self.unrouted or target in self.unrouted)
 
     def uplink(self, source: str, target: str) -> Uplink | None:
         """What limits the packets from ``source`` to ``target``, if anything does."""
@@ -104,17 +112,15 @@ class SimulatedDatagrams(asyncio.DatagramTransport):
         if self._closing or target is None or isinstance(target, str):
             return
         network, wire = self._network, self._network.wire
+        if self.local[0] in network.former_addresses:
+            return
         address = network.resolve(str(target[0]))
         source = (network.address, self.local[1])
         if str(target[0]) in LOOPBACK:
             source = (LOOPBACK[0], self.local[1])
         lost = address != network.address and wire.rng.random() < wire.loss
         uplink = wire.uplink(network.address, address)
-        if (
-            lost
-            or (uplink is not None and uplink.loses())
-            or (network.address, address) in wire.cut
-        ):
+        if lost or (uplink is not None and uplink.loses()) or wire.is_cut(network.address, address):
             wire.note("lost", network.address, address, len(data))
             return
         copies = 2 if wire.duplication and wire.rng.random() < wire.duplication else 1
@@ -165,7 +171,12 @@ def _arrive(
     """Deliver a datagram to a host, or buffer it while the host is paused."""
     network = wire.networks.get(address)
     endpoint = network.datagrams.get(port) if network is not None else None
-    if network is None or endpoint is None or (source, address) in wire.cut:
+    if (
+        network is None
+        or endpoint is None
+        or endpoint.local[0] in network.former_addresses
+        or wire.is_cut(source, address)
+    ):
         wire.note("lost", source, address, len(data))
         return
     if network.is_held:
@@ -193,6 +204,8 @@ class SimulatedNetwork:
     ) -> None:
         self.wire = wire
         self.address = address
+        self.former_addresses: set[str] = set()
+        """Lost since the start. A socket that is bound to one stays open, and carries nothing."""
         self.context = context
         self._resolve = resolve
         self._alive = True
@@ -211,6 +224,13 @@ class SimulatedNetwork:
     def resolve(self, host: str) -> str:
         """The address of ``host``; loopback is the host itself."""
         return self.address if host in LOOPBACK else self._resolve(host)
+
+    def readdress(self, address: str) -> None:
+        """Replace the host's address. The other ends of its streams get no reset."""
+        del self.wire.networks[self.address]
+        self.former_addresses = (self.former_addresses | {self.address}) - {address}
+        self.address = address
+        self.wire.networks[address] = self
 
     def hold(self) -> None:
         """Pause the host; what arrives is buffered."""
@@ -281,16 +301,16 @@ class SimulatedNetwork:
         wire = self.wire
         address = self.resolve(host)
         round_trip = wire.delay(self.address, address) + wire.delay(address, self.address)
-        ways = {(self.address, address), (address, self.address)}
+        is_cut = wire.is_cut(self.address, address) or wire.is_cut(address, self.address)
         target = wire.networks.get(address)
-        if ways & wire.cut or target is None or round_trip > timeout:
+        if is_cut or target is None or round_trip > timeout:
             await asyncio.sleep(timeout)
             raise TimeoutError(f"{host}:{port} does not answer")
         await asyncio.sleep(round_trip)
         self._check_alive()
         target = wire.networks.get(address)
         bound, accept = (None, None) if target is None else target.listeners.get(port, (None, None))
-        if target is None or accept is None or not self._reaches(host, bound):
+        if target is None or accept is None or not target.reaches(host, bound):
             raise ConnectionRefusedError(111, f"{host}:{port} refused the connection")
         loopback = host in LOOPBACK
         here = LOOPBACK[0] if loopback else self.address
@@ -336,10 +356,9 @@ class SimulatedNetwork:
         protocol.connection_made(transport)
         return transport, protocol
 
-    @staticmethod
-    def _reaches(host: str, bound: str | None) -> bool:
+    def reaches(self, host: str, bound: str | None) -> bool:
         """Whether a listener on ``bound`` is reachable through ``host``."""
-        return bound not in LOOPBACK or host in LOOPBACK
+        return bound not in self.former_addresses and (bound not in LOOPBACK or host in LOOPBACK)
 
     def _free_port(self, port: int, taken: dict[int, Any]) -> int:
         if port == 0:

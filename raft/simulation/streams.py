@@ -34,13 +34,15 @@ class StreamWire(Protocol):
 
     loop: asyncio.AbstractEventLoop
     rng: Random
-    cut: set[tuple[str, str]]
     pipes: list[Pipe]
     note: Callable[..., None]
     context: contextvars.Context
 
     def delay(self, source: str, target: str) -> float:
         """A random one-way latency in seconds."""
+
+    def is_cut(self, source: str, target: str) -> bool:
+        """Whether nothing from ``source`` arrives at ``target``."""
 
     def uplink(self, source: str, target: str) -> Uplink | None:
         """What limits the packets from ``source`` to ``target``, if anything does."""
@@ -132,7 +134,8 @@ class Pipe:
         while self._queue and self._queue[0][0] <= now and self._cut_since is None:
             if self._target.is_full:
                 return
-            if (source.address, target.address) in wire.cut:
+            has_moved = source is not target and (source.address, target.address) != self._ends
+            if has_moved or wire.is_cut(*self._ends):
                 self._cut_since = now
                 wire.pipes.append(self)
                 wire.loop.call_later(BREAKS_AFTER, self._break, now)

@@ -449,6 +449,7 @@ class World:
         self.hosts: dict[str, Host] = {}
         self.aliases: dict[str, list[str]] = {}
         """Names that stand for several hosts, with the names of those."""
+        self._addresses = 0
         self._events = 0
         self._hash = sha256()
         self.trace: deque[tuple[Any, ...]] = deque(maxlen=1_000)
@@ -486,10 +487,35 @@ class World:
     def host(self, name: str, *, skew: float = 0.0, rate: float = 1.0) -> Host:
         """The host called ``name``, made on first use. Clocks differ by ``skew`` and ``rate``."""
         if name not in self.hosts:
-            number = len(self.hosts) + 1
-            address = f"10.0.{number // 250}.{number % 250}"
-            self.hosts[name] = Host(self, name, address, skew=skew, rate=rate)
+            self.hosts[name] = Host(self, name, self._new_address(), skew=skew, rate=rate)
         return self.hosts[name]
+
+    def _new_address(self) -> str:
+        self._addresses += 1
+        return f"10.0.{self._addresses // 250}.{self._addresses % 250}"
+
+    def readdress(self, host: Host | str, address: str = "", *, late: float = 0.0) -> str:
+        """Give ``host`` a free ``address``, by default a new one; return its former address.
+
+        Its processes keep running, and its cut links stay cut. For the first ``late`` seconds, the
+        address carries no traffic.
+
+        Raises:
+            ValueError: a host has that address.
+        """
+        host, wire, new = self._host(host), self.wire, address or self._new_address()
+        if new in wire.networks:
+            raise ValueError(f"a host has the address {new}")
+        self.note("readdress", host.name, new, late)
+        old, host.address = host.address, new
+        host.network.readdress(new)
+        wire.cut = {(new if a == old else a, new if b == old else b) for a, b in wire.cut}
+        if old in wire.uplinks:
+            wire.uplinks[new] = wire.uplinks.pop(old)
+        if late:
+            wire.unrouted.add(new)
+            self.loop.call_later(late, wire.unrouted.discard, new, context=wire.context)
+        return old
 
     def run(self, work: Coroutine[Any, Any, T], *, limit: float = 3_600.0) -> T:
         """Let time pass until ``work`` is done, for at most ``limit`` seconds of virtual time.
