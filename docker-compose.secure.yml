@@ -23,7 +23,7 @@ x-agent: &agent
   <<: *lictor
   command: [agent, "-config-dir=/data"]
   healthcheck:
-    test: ["CMD", "lictor", "catalog", "datacenters"]
+    test: [CMD, python3, -Sc, "import http.client as h; c = h.HTTPConnection('127.0.0.1:8500'); c.request('GET', '/v1/lictor/ready'); r = c.getresponse(); print(r.read().decode()); raise SystemExit(r.status != 200)"]
     interval: 10s
     timeout: 30s
     start_period: 5m

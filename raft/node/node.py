@@ -26,10 +26,18 @@ from lictor.raft.errors import (
 )
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import ChangeSet, Configuration
-from lictor.raft.messages import AnyMessage, HardState, SnapshotHeader
+from lictor.raft.messages import (
+    AnyMessage,
+    HardState,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+    SnapshotHeader,
+)
 from lictor.raft.storage.interfaces import ConflictStorage, Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
-from lictor.raft.transport.interfaces import Transport
+from lictor.raft.transport.interfaces import LocatingTransport, Transport
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
@@ -50,6 +58,14 @@ MAX_DISK_WAIT = 0.25
 """Seconds of a follower's write after which a read that is not patient stops waiting for it."""
 INTRODUCED_LIMIT = 256
 """Addresses remembered besides those of the configuration; the oldest is evicted first."""
+ABSTENTION = 4
+MAX_ABSTENTION = 3.0
+"""Election timeouts, and at most seconds, for which a member that has moved stays out of elections.
+
+It may be a clone that lacks entries which its original has acknowledged. So the others get time to
+elect a leader without it, or to refuse it.
+"""
+ELECTION_MESSAGES = (PreVote, PreVoteReply, RequestVote, RequestVoteReply)
 
 
 class Node:
@@ -79,7 +95,8 @@ class Node:
             Lease(config.election_timeout * config.lease_fraction), self._metrics
         )
         self._introduced: LRUMap[int, str] = LRUMap(INTRODUCED_LIMIT)
-        """Current addresses of members, learned outside of Raft."""
+        """The current address of each member. The configuration has it only after a commit."""
+        self._abstains_until = 0.0
         self._is_handing_over = False
         self._is_closed = False
         self._started: Driver | None = None
@@ -114,6 +131,10 @@ class Node:
         recovered = await recover(self._config, self._storage, self._thread, self._runtime.rng)
         self._started = self._driver = driver = await self._drive(recovered)
         self._export_gauges()
+        if self._config.address:
+            self.introduce(self.node_id, self._config.address)
+            abstention = min(ABSTENTION * self._config.election_timeout, MAX_ABSTENTION)
+            self._abstains_until = self._clock.now() + abstention
         if self._transport is not None:
             self._transport.attach(self)
         with self._leader_state.awaiting(held=True) as leads:
@@ -414,6 +435,11 @@ class Node:
 
     def step(self, messages: Iterable[AnyMessage]) -> None:
         """Receive messages from peers, in order."""
+        if self._abstains_until:
+            if self._clock.now() >= self._abstains_until:
+                self._abstains_until = 0.0
+            elif self.configuration.address(self.node_id) not in (None, self._config.address):
+                messages = [each for each in messages if not isinstance(each, ELECTION_MESSAGES)]
         self._driver.step(messages)
 
     def refusal(self, member: int, cluster_id: int) -> str:
@@ -456,6 +482,13 @@ class Node:
     def introduce(self, member: int, address: str) -> None:
         """Override the configured address of ``member``."""
         self._introduced.put(member, address)
+
+    def locate(self, member: int, address: str) -> None:
+        """Report that ``member`` may be at ``address``. Unlike :meth:`introduce`, it is checked."""
+        if isinstance(self._transport, LocatingTransport):
+            self._transport.locate(member, address)
+        elif self.address_of(member) is None:
+            self.introduce(member, address)
 
     # -- status ----------------------------------------------------------------------------------
 

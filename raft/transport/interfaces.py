@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Protocol, runtime_checkable
 
+from lictor.raft.membership import Configuration
 from lictor.raft.messages import AnyMessage, SnapshotHeader
 
 
@@ -49,6 +50,15 @@ class ClusterMember(Protocol):
         """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not."""
 
 
+@runtime_checkable
+class ConfiguredMember(Protocol):
+    """An optional member of a :class:`Receiver`, which helps to tell a move from a clone."""
+
+    @property
+    def configuration(self) -> Configuration:
+        """The applied configuration."""
+
+
 class Transport(Protocol):
     """Sends messages to the other members."""
 
@@ -69,6 +79,14 @@ class Transport(Protocol):
 
     async def close(self) -> None:
         """Close every stream."""
+
+
+@runtime_checkable
+class LocatingTransport(Transport, Protocol):
+    """A transport that checks a member's new address before it uses it."""
+
+    def locate(self, member: int, address: str) -> None:
+        """Connect to ``member``, at ``address`` if it has moved there."""
 
 
 @runtime_checkable

@@ -22,6 +22,8 @@ class SendQueue:
 
     def __init__(self, peer: int) -> None:
         self.peer = peer
+        self.address: str | None = None
+        """Where the stream leads, or the latest attempt to open one."""
         self.stream: Stream | None = None
         self.has_messages = asyncio.Event()
         self.reconnect_now = asyncio.Event()

@@ -43,7 +43,7 @@ class Stream(ProgressProtocol):
         self._on_frames = on_frames
         self._on_lost = on_lost
         self._now = now
-        self._read_at = 0.0
+        self.read_at = 0.0
         self._frame_began: float | None = None
         """When the first bytes of the incomplete frame arrived, if there is one."""
         self._buffer = bytearray()
@@ -61,6 +61,8 @@ class Stream(ProgressProtocol):
         """The handshake state of an accepted stream."""
         self.peer = 0
         """The peer's claimed member id; known after the handshake."""
+        self.address = ""
+        """The address that the peer of an accepted stream advertises."""
         self.cluster_id = 0
         """The cluster that the peer of an accepted stream claims; 0 if it has named none."""
         self.error: Exception | None = None
@@ -82,9 +84,9 @@ class Stream(ProgressProtocol):
         if self.closed:
             return
         self._buffer += data
-        self._read_at = self._now()
+        self.read_at = self._now()
         if self._frame_began is None:
-            self._frame_began = self._read_at
+            self._frame_began = self.read_at
         if self._arrival is None:
             finish(self._deliver())
         elif not self._is_parsing:
@@ -97,7 +99,7 @@ class Stream(ProgressProtocol):
         """Whether a frame is incomplete, and its bytes keep arriving."""
         if self._frame_began is None or not self.established:
             return False
-        return self._now() < min(self._read_at + MAX_STALL, self._frame_began + MAX_FRAME_TIME)
+        return self._now() < min(self.read_at + MAX_STALL, self._frame_began + MAX_FRAME_TIME)
 
     def _deliver(self) -> Steps[None]:
         """Deliver the complete frames in the buffer."""
@@ -142,7 +144,7 @@ class Stream(ProgressProtocol):
             at = end
         del buffer[:at]
         if frames:
-            self._frame_began = self._read_at if buffer else None
+            self._frame_began = self.read_at if buffer else None
         if (buffer or self._holds) and not self._hold(len(buffer)):
             self.refuse(Rejected(Reason.CROWDED, "too many bytes of unfinished frames"))
             return []
@@ -162,6 +164,11 @@ class Stream(ProgressProtocol):
         if self._arrival is not None:
             self._arrival.leave()
         self._on_lost(self)
+
+    @property
+    def was_ended_by_peer(self) -> bool:
+        """Of a lost stream: whether the other host closed it, and did not merely fall silent."""
+        return not self.closed and (self.error is None or isinstance(self.error, ConnectionError))
 
     def check_address(self, address: str) -> None:
         """Raise Rejected if the port does not admit the peer at the ``address`` that it claims."""

@@ -9,6 +9,7 @@ Invariants
     T2  Messages that cannot be sent are dropped, except votes and the newest append and heartbeat.
     T3  A peer's cluster ID is checked with every batch of messages, not once: the receiver may
         have had none when the stream began.
+    T4  All streams with a peer belong to one address of it; ``moves.py`` decides which.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 import structlog
 
 from lictor.raft.errors import MalformedMessage, RaftError
+from lictor.raft.membership import Configuration
 from lictor.raft.messages import AnyMessage, AppendEntries, SnapshotHeader, decode
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.backoff import Backoff
@@ -33,14 +36,17 @@ from .frames import (
     MESSAGE,
     Control,
     Fetch,
+    Hello,
     Identity,
+    Refused,
     Welcome,
     control_frame,
     decode_control,
     message_frame,
 )
 from .handshake import Handshake, OutboundHandshake, Rejected
-from .interfaces import ClusterMember, Receiver
+from .interfaces import ClusterMember, ConfiguredMember, Receiver
+from .moves import NOT_MOVED, Moves
 from .send_queue import SendQueue
 from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
 from .stream import Frames, Stream
@@ -59,6 +65,11 @@ PEERS_LIMIT = 128
 LINKS_LIMIT = 256
 """Peers with a send queue; one more evicts the oldest that is not connected."""
 CONNECT_TIMEOUT = 2.0
+PROBE_TIMEOUT = 1.0
+"""Seconds that a member has to answer at its address, while a handshake from another one waits."""
+PROBE = "not "
+"""Begins the address in a probe's handshake, whose sender is 0. A member that advertises the rest
+of it refuses: a host may answer at both its former and its present address."""
 RETRY_DELAYS = (0.05, 2.0)
 """First and longest pause between two attempts to connect, in seconds."""
 
@@ -97,6 +108,7 @@ class PeerTransport:
         )
         self._receiver: Receiver | None = None
         self._member: ClusterMember | None = None
+        self._configured: ConfiguredMember | None = None
         self._links: dict[int, SendQueue] = {}
         self._incoming: dict[int, Stream] = {}
         """The stream on which each peer last sent messages."""
@@ -106,6 +118,8 @@ class PeerTransport:
         """Ordered, like the tasks, so that a simulation closes them in a repeatable order."""
         self._tasks = TaskSet()
         self._closed = False
+        self._moves = Moves(self._configuration, self._address_of, self._probe)
+        self._locating: set[int] = set()
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -113,6 +127,7 @@ class PeerTransport:
         """Deliver to ``receiver`` from now on."""
         self._receiver = receiver
         self._member = receiver if isinstance(receiver, ClusterMember) else None
+        self._configured = receiver if isinstance(receiver, ConfiguredMember) else None
 
     def accept(self, arrival: AdmittedConnection | None = None) -> asyncio.Protocol:
         """The protocol for an accepted stream; it must also be given the first byte."""
@@ -142,11 +157,82 @@ class PeerTransport:
         for stream in list(self._streams):
             stream.close()
 
+    # -- addresses -----------------------------------------------------------------------------
+
+    def _configuration(self) -> Configuration:
+        return Configuration() if self._configured is None else self._configured.configuration
+
+    def _address_of(self, member: int) -> str | None:
+        return None if self._receiver is None else self._receiver.address_of(member)
+
+    def _is_shut_out(self) -> bool:
+        assert self._receiver is not None
+        return self._moves.is_shut_out(self._receiver.node_id, self._address)
+
+    def locate(self, member: int, address: str) -> None:
+        """Connect to ``member``, at ``address`` if it has moved there.
+
+        The stream tells it our own address, and later shows whether its process has ended.
+        """
+        held = self._address_of(member)
+        if self._closed or member in self._locating:
+            return
+        if held is None or held == address:
+            self._settle(member, address)
+            self._greet(member)
+        else:
+            self._locating.add(member)
+            self._tasks.start(self._follow(member, address, held))
+
+    async def _follow(self, member: int, address: str, held: str) -> None:
+        try:
+            is_there = await self._probe(member, address, held)
+            has_moved = is_there and not await self._moves.refusal(member, address)
+            if has_moved and self._address_of(member) == held:
+                self._settle(member, address)
+            self._greet(member)
+        finally:
+            self._locating.discard(member)
+
+    def _greet(self, member: int) -> None:
+        if member in self._configuration().members:
+            link = self._links.get(member) or self._new_link(member)
+            if link.stream is None:
+                link.has_messages.set()
+
+    def _settle(self, peer: int, address: str) -> None:
+        """Make ``address`` that of ``peer``, and close its streams with any other (T4)."""
+        assert self._receiver is not None
+        if (held := self._address_of(peer)) not in (None, address):
+            log.info("member has moved", member=f"{peer:x}", previous=held, address=address)
+        self._receiver.introduce(peer, address)
+        for stream in list(self._established.get(peer, ())):
+            if stream.address not in ("", address):
+                stream.close()
+        link = self._links.get(peer)
+        if link is not None and link.address not in (None, address):
+            self._links.pop(peer).end()
+            self._receiver.unreachable(peer)
+            self._greet(peer)
+
+    async def _probe(self, member: int, address: str, other: str) -> bool:
+        """Whether ``member`` answers at ``address``, and does not advertise ``other``."""
+        began, stream = self._clock.now(), None
+        opening = self._handshake.open(to=member, address=PROBE + other)
+        with suppress(TimeoutError):
+            async with self._clock.timeout(PROBE_TIMEOUT):
+                stream = await self._dial(address, opening, asyncio.Event())
+        if stream is not None:
+            stream.close()
+            return True
+        streams = self._established.get(member, ())
+        return any(each.address == address and each.read_at > began for each in streams)
+
     # -- sending -------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[AnyMessage]) -> None:
         """Queue ``messages``, in order per receiver. They may be lost; never raises."""
-        if self._closed:
+        if self._closed or (self._moves.refused_by and self._is_shut_out()):
             return
         lost: dict[int, None] = {}
         for message in messages:
@@ -181,13 +267,16 @@ class PeerTransport:
         backoff = Backoff(*RETRY_DELAYS)
         while True:
             await link.has_messages.wait()
-            if self._receiver is None or self._receiver.address_of(link.peer) is None:
+            link.address = self._address_of(link.peer)
+            if link.address is None:
                 link.has_messages.clear()  # until there is something new to send, and an address
                 link.waiting.clear()
                 continue
             if await self._stay_connected(link):
                 backoff.reset()
                 continue
+            if not link.waiting:
+                link.has_messages.clear()  # a greeting is not repeated
             link.reconnect_now.clear()
             pause = backoff.next() * self._rng.uniform(0.5, 1.0)
             await self._clock.wait(link.reconnect_now, until=self._clock.now() + pause)
@@ -200,12 +289,15 @@ class PeerTransport:
         if stream is None:
             return False
         link.stream = stream
+        self._moves.connected(link.peer)
         for message in link.waiting:
             stream.send(message_frame(message))
         link.waiting.clear()
         link.has_messages.clear()
         await lost.wait()
         link.stream = None
+        if stream.was_ended_by_peer:
+            self._moves.ended(link.peer)
         if self._receiver is not None:
             self._receiver.unreachable(link.peer)
         return not refused.is_set()
@@ -221,8 +313,18 @@ class PeerTransport:
         address = receiver.address_of(peer) if receiver is not None else None
         if receiver is None or address is None:
             return None
-        host, _, port = address.rpartition(":")
         opening = self._handshake.open(sender=receiver.node_id, to=peer, address=self._address)
+        return await self._dial(address, opening, lost, on_frames)
+
+    async def _dial(
+        self,
+        address: str,
+        opening: OutboundHandshake,
+        lost: asyncio.Event,
+        on_frames: Callable[[Stream, Frames], None] | None = None,
+    ) -> Stream | None:
+        host, _, port = address.rpartition(":")
+        peer = opening.hello.to
         answered = asyncio.Event()
 
         def frames(stream: Stream, received: Frames) -> None:
@@ -246,6 +348,8 @@ class PeerTransport:
             )
         except (OSError, ValueError) as error:  # ValueError: an invalid address
             self._log_tls_failure(peer, error)
+            if isinstance(error, ConnectionRefusedError) and address == self._address_of(peer):
+                self._moves.ended(peer)
             return None
         self._streams[stream] = None
         stream.peer = peer
@@ -275,14 +379,20 @@ class PeerTransport:
             reply = opening.answer(decode_control(*answer))
         except (Rejected, MalformedMessage) as error:
             reason = error.reason if isinstance(error, Rejected) else Reason.MALFORMED
-            self._arrivals.refusals.report("stream not opened", where, reason, str(error))
+            if opening.hello.sender:
+                self._arrivals.refusals.report("stream not opened", where, reason, str(error))
+            if NOT_MOVED in str(error):
+                self._moves.refused_by.add(stream.peer)
             stream.close()
             return True
         if reply is not None:
             stream.send(control_frame(reply))
             return False
-        self._arrivals.refusals.forget(where)
         stream.establish(stream.peer)
+        if not opening.hello.sender:
+            return True
+        self._arrivals.refusals.forget(where)
+        self._moves.refused_by.discard(stream.peer)
         if opening.version > 1 and self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
         return True
@@ -307,7 +417,8 @@ class PeerTransport:
                     self._on_control(stream, decode_control(kind, payload))
             if messages and self._receiver is not None:
                 self._check_cluster(stream.peer, stream.cluster_id)
-                self._receiver.step(messages)
+                if not (self._moves.refused_by and self._is_shut_out()):
+                    self._receiver.step(messages)
         except MalformedMessage as error:
             stream.refuse(Rejected(Reason.MALFORMED, str(error)))
         except Rejected as error:
@@ -325,19 +436,53 @@ class PeerTransport:
             raise Rejected(Reason.NOT_READY, "not ready")
         if stream.accepting is None:
             stream.accepting = self._handshake.accept(receiver.node_id)
+        elif stream.accepting.version:
+            raise MalformedMessage("a frame before the end of the handshake")
         answer = stream.accepting.answer(control)
-        if isinstance(answer, Welcome):
-            hello = stream.accepting.hello
-            assert hello is not None
-            if answer.version == 1:  # it will name no cluster, and backs off only if refused now
-                self._check_cluster(hello.sender, 0)
-            stream.check_address(hello.address)
-            self._admit(hello.sender, stream)
-            stream.establish(hello.sender)
-            receiver.introduce(hello.sender, hello.address)
-            if hello.sender in self._links:
-                self._links[hello.sender].reconnect_now.set()
-        stream.send(control_frame(answer))
+        hello = stream.accepting.hello
+        assert hello is not None
+        if not isinstance(answer, Welcome):
+            stream.send(control_frame(answer))
+            return
+        if not hello.sender and hello.address.startswith(PROBE):
+            is_other = hello.address != PROBE + self._address
+            stream.send(control_frame(answer if is_other else Refused("that is its address")))
+            stream.close()
+            return
+        if answer.version == 1:  # it will name no cluster, and backs off only if refused now
+            self._check_cluster(hello.sender, 0)
+        stream.check_address(hello.address)
+        held = receiver.address_of(hello.sender)
+        if held and hello.address not in ("", held):
+            self._tasks.start(self._welcome_if_moved(stream, hello, answer, held))
+        else:
+            self._welcome(stream, hello, answer)
+
+    async def _welcome_if_moved(
+        self, stream: Stream, hello: Hello, welcome: Welcome, held: str
+    ) -> None:
+        refusal = await self._moves.refusal(hello.sender, hello.address)
+        if stream.closed or stream.transport is None:
+            return
+        try:
+            if refusal:
+                raise Rejected(Reason.WRONG_IDENTITY, refusal)
+            if self._address_of(hello.sender) not in (held, hello.address):
+                raise Rejected(Reason.NOT_READY, "the member has just taken a third address")
+            self._welcome(stream, hello, welcome)
+        except Rejected as error:
+            stream.refuse(error)
+
+    def _welcome(self, stream: Stream, hello: Hello, welcome: Welcome) -> None:
+        stream.address = hello.address
+        self._admit(hello.sender, stream)
+        stream.establish(hello.sender)
+        if hello.address:
+            self._settle(hello.sender, hello.address)
+        self._moves.connected(hello.sender)
+        if hello.sender in self._links:
+            self._links[hello.sender].reconnect_now.set()
+        stream.send(control_frame(welcome))
 
     def _admit(self, peer: int, stream: Stream) -> None:
         """Admit one more stream of ``peer``, within the limits."""
@@ -366,6 +511,8 @@ class PeerTransport:
         streams = self._established.get(stream.peer, [])
         if stream in streams:
             streams.remove(stream)
+            if stream.was_ended_by_peer:
+                self._moves.ended(stream.peer)
             if not streams:
                 del self._established[stream.peer]
 

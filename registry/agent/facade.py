@@ -168,6 +168,9 @@ class AgentFacade(Agent):
         """Set by the startup code if a gRPC port is on."""
         self.cluster: Cluster | None = None
         """Set by the startup code once gossip is running."""
+        self.sync.may_be_clone = lambda: self.cluster is not None and self.cluster.pool.may_be_clone
+        self._has_leader = False
+        """Whether a server that knows a leader answered the latest poll."""
 
     @override
     async def close(self) -> None:
@@ -209,7 +212,7 @@ class AgentFacade(Agent):
         if listeners.grpc or listeners.grpc_tls or self.lost_streams.has_leases:
             self._begin(self.lost_streams.run(), "lost xds streams")
         polling = sync_on_new_epoch(
-            self._server.epoch,
+            self._epoch,
             self.sync,
             self._clock,
             self._runtime.rng,
@@ -235,6 +238,19 @@ class AgentFacade(Agent):
                 rate=timings.sync_coordinate_rate_target,
             )
             self._begin(sending, "coordinates")
+
+    async def _epoch(self) -> tuple[int, int] | None:
+        epoch = await self._server.epoch()
+        self._has_leader = epoch is not None
+        return epoch
+
+    def unready(self) -> str:
+        """Why this agent is not ready; empty if it is."""
+        if self.cluster is None:
+            return "gossip is not running"
+        if (reason := self.cluster.unready()) or self._config.server:
+            return reason
+        return "" if self._has_leader else "it reaches no server that has a leader"
 
     async def prepare_restart(self) -> None:
         """Keep this host's services in discovery: the agent is about to restart without them."""

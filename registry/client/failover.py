@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Final, cast
 
 from lictor import phrases
@@ -163,12 +164,18 @@ class ServerFailover:
             NoLeader: no server was reached.
             RegistryError: a server's error.
         """
-        unreached = relay = ""
+        unreached = relay = leader = ""
         is_reached = False
         is_cut_off = self._clock.now() < self._relaying_until
-        for address in addresses:
+        may_pass = len(addresses) > 1 and isinstance(plain_call(call), LEADER_CALLS)
+        slow: list[str] = []
+        still_needed = (each for each in slow if each == leader or not is_reached)
+        for address in chain(addresses, still_needed):
             outcome = None
             try:
+                if may_pass and address not in slow and await self._is_slow(address):
+                    slow.append(address)
+                    continue
                 outcome = await self._try(address, call)
                 is_reached = True
             except OSError as error:
@@ -178,13 +185,25 @@ class ServerFailover:
             if outcome is None:
                 is_cut_off = True
             elif outcome.leader:
-                relay = address
+                relay, leader = address, outcome.leader
                 is_cut_off |= outcome.leader not in addresses  # gossip has not told of it yet
             if is_cut_off and relay and (relayed := await self._relay(relay, call)):
                 return relay, relayed
         if not is_reached:
             raise NoLeader(unreached)  # Consul's clients do not wait either
         return None
+
+    async def _is_slow(self, address: str) -> bool:
+        """Whether other servers are tried while connecting to this one; raises as :meth:`_try`."""
+        try:
+            if not await self._callers.is_slow_to_connect(address):
+                return False
+        except OSError as error:
+            self._callers.log_unreachable(address, error)
+            self.failed(address)
+            raise
+        self.failed(address)
+        return True
 
     async def _relay(self, address: str, call: Call) -> Returned | None:
         """Have a server relay ``call`` to a leader that is unreachable from here."""

@@ -180,11 +180,8 @@ class AutopilotLoop:
         """Poll all servers and assess their health."""
         raft = self._server.raft
         by_id = {each.raft_id: each for each in seen}
-        addresses = {
-            member: by_id[member].address if member in by_id else raft.address_of(member)
-            for member in raft.configuration.members
-            if member != raft.node_id
-        }
+        others = (member for member in raft.configuration.members if member != raft.node_id)
+        addresses = {member: raft.address_of(member) for member in others}
         statuses = await self.statuses({each: at for each, at in addresses.items() if at})
         alive = {it.raft_id: it.name for it in seen if it.status == ALIVE}
         self._epochs = {name: at for name, at in self._epochs.items() if name in alive.values()}
@@ -293,7 +290,14 @@ class AutopilotLoop:
         change = replaced(raft.configuration, alive)
         if change is not None:
             return change
-        welcome = [each for each in alive if self._dismissed.get(each.raft_id, 0.0) <= now]
+        members = raft.configuration.members
+        welcome = [
+            each
+            for each in alive
+            if self._dismissed.get(each.raft_id, 0.0) <= now
+            # gossip may have an outdated address, or that of a clone
+            and (each.raft_id not in members or each.rpc_address == raft.address_of(each.raft_id))
+        ]
         change = joining(raft.configuration, welcome, datacenter=self._config.datacenter)
         if change is not None:
             return change
@@ -312,7 +316,7 @@ class AutopilotLoop:
     async def _make(self, change: ChangeSet) -> None:
         raft = self._server.raft
         for each in change.changes:
-            if each.address:
+            if each.address and each.member not in raft.configuration.members:
                 raft.introduce(each.member, each.address)
         first = change.changes[0]
         log.info(

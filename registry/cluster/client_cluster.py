@@ -36,6 +36,12 @@ class ClientCluster(Cluster):
             self._begin(self._retry_join(give_up))
 
     @override
+    def _unready(self) -> str:
+        if not self.servers():
+            return "it knows no server"
+        return "" if self._pool.is_reached else "the other agents do not reach it by gossip"
+
+    @override
     def _note(self, event: MemberEvent) -> None:
         if RAFT_ID in event.member.tags:
             self._learn_primary()

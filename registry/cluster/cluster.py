@@ -271,6 +271,14 @@ class Cluster(ABC):
             self._servers = self.identity.servers()
         return list(self._servers)
 
+    def unready(self) -> str:
+        """Why this agent is not ready; empty if it is. It names nothing, as it needs no token."""
+        return "the agent is leaving" if self._is_closed else self._unready()
+
+    @abstractmethod
+    def _unready(self) -> str:
+        """:meth:`unready` for the role."""
+
     def measurements(self) -> Measurements:
         """What this agent has seen, for ``lictor doctor``."""
         failures = {port: each.recent() for port, each in self._path_failures.items()}

@@ -29,6 +29,7 @@ from lictor.registry.server.reconcile import (
     not_seen,
     registration,
     registrations,
+    relocation,
 )
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.catalog import owner_of
@@ -173,14 +174,7 @@ class Reconciler:
         if self._must_wait(member):
             self._touched.add(member.name)  # for the next round
         elif member.status in ALIVE:
-            desired = self._as_member(member)
-            if not is_registered(desired, state):
-                is_undisputed = self._is_undisputed(member.name)
-                for command in registrations(desired, state, is_undisputed=is_undisputed):
-                    await self._write(command)
-            if failures := gossiped_failures(desired, member.tags.get(FAILED_CHECKS, ""), state):
-                log.warning("checks failed for an agent without a token", member=member.name)
-                await self._write(failures)
+            await self._register(member)
         elif member.status is MemberStatus.FAILED:
             check = health_of(member.name, state)
             if check is not None and check.status != CRITICAL:
@@ -188,6 +182,28 @@ class Reconciler:
                 await self._write(registration(dead, state))
         elif member.status is MemberStatus.LEFT:
             await self._deregister(member.name)
+
+    async def _register(self, member: PoolMember) -> None:
+        state, desired = self._server.machine.state, self._as_member(member)
+        if relocation(desired, state):  # first, or the former address would be passing again
+            await self._relocate(member)
+        if not is_registered(desired, state):
+            is_undisputed = self._is_undisputed(member.name)
+            for command in registrations(desired, state, is_undisputed=is_undisputed):
+                await self._write(command)
+        if failures := gossiped_failures(desired, member.tags.get(FAILED_CHECKS, ""), state):
+            log.warning("checks failed for an agent without a token", member=member.name)
+            await self._write(failures)
+
+    async def _relocate(self, member: PoolMember) -> None:
+        state = self._server.machine.state
+        node = state.nodes.rows.get(member.name.lower())
+        is_there = await self._pool.answers(member)
+        if not is_there or node is not state.nodes.rows.get(member.name.lower()):
+            self._touched.add(member.name)  # until gossip has it elsewhere, or as failed
+        elif command := relocation(self._as_member(member), state):
+            log.info("node address corrected", member=member.name, address=member.address)
+            await self._write(command)
 
     def _is_undisputed(self, name: str) -> bool:
         """Whether a refused member is alone with its name: a live owner would cause conflicts.

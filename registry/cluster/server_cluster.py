@@ -20,6 +20,7 @@ from typing_extensions import override
 from lictor.raft.errors import HandingOver, NotLeader, RaftError
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
+from lictor.registry.membership.address_survey import AddressSurvey
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import (
     Event,
@@ -40,6 +41,7 @@ from lictor.registry.model.server_tags import (
     memory_of,
     server_info,
 )
+from lictor.registry.server.readiness import ServerState, server_unready
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.runtime.interfaces import Runtime
@@ -134,6 +136,9 @@ class ServerCluster(Cluster):
             may_join=self._eviction.may_join,
             metrics=AutopilotMetrics(metrics),
         )
+        self._survey = AddressSurvey(runtime.clock, pool, self._other_servers)
+        self._is_new_voter = server.raft.node_id not in server.raft.configuration.all_voters
+        """Whether it started without a vote, and may replace a dead voter that is still listed."""
         self._waiting_for = ""
         self._announced = False
         self._lost_quorum: LostQuorum | None = None
@@ -156,6 +161,7 @@ class ServerCluster(Cluster):
         self._clients.note(event)
         if RAFT_ID in event.member.tags:
             self._server.quota.set_server_memory(self._server_memory())
+            self._survey.note(event)
 
     @override
     def _learn_primary(self) -> None:
@@ -187,6 +193,7 @@ class ServerCluster(Cluster):
         self._server.raft.on_leadership(lambda _: self._changed.set())
         self._begin(self._run())
         self._begin(self._survey_without_leader())
+        self._begin(self._survey.run())
 
     @contextmanager
     def importing(self) -> Iterator[None]:
@@ -271,6 +278,36 @@ class ServerCluster(Cluster):
             lost_quorum=self._lost_quorum,
         )
 
+    @override
+    def _unready(self) -> str:
+        raft = self._server.raft
+        state = ServerState(
+            raft_id=raft.node_id,
+            address=raft.address_of(raft.node_id) or "",
+            configuration=raft.configuration,
+            has_leader=raft.leader_id is not None,
+            last_contact=raft.last_contact(),
+            has_storage_fault=bool(raft.storage_fault),
+            is_read_replica=self._config.read_replica,
+            is_known=self._survey.is_known,
+            is_reached=self._pool.is_reached,
+            awaits_removal=self._awaits_removal(),
+        )
+        return server_unready(state)
+
+    def _awaits_removal(self) -> bool:
+        """Whether this new voter leaves no failure tolerance until a dead one is removed."""
+        raft = self._server.raft
+        voters = raft.configuration.all_voters
+        if self._is_new_voter and raft.node_id in voters:
+            alive = sum(each.raft_id in voters for each in self.servers())
+            self._is_new_voter = alive < len(voters) == 2 * (alive - 1)
+        return self._is_new_voter
+
+    def _other_servers(self) -> list[PoolMember]:
+        members = (self._pool.member(each.name) for each in self.servers())
+        return [each for each in members if each is not None and each.name != self._pool.name]
+
     def _server_memory(self) -> list[int]:
         """That of each server which has not left: a failed one must fit the state to come back."""
         return [
@@ -330,6 +367,7 @@ class ServerCluster(Cluster):
             self._eviction.run_round()
             self._advertise_generation(server)
             self._introduce(server)
+            self._awaits_removal()
             self._announce(leads=server.raft.is_leader)
             try:
                 if self._needs_bootstrap:
@@ -391,10 +429,10 @@ class ServerCluster(Cluster):
                 pool.set_tags({**pool.tags, HOST_GENERATION: str(trust.generation)})
 
     def _introduce(self, server: Server) -> None:
-        """Give Raft the servers' current addresses, which may have changed during an outage."""
+        """Tell Raft where gossip has the servers: two that have moved cannot find each other."""
         for other in self.servers():
             if other.raft_id != server.raft.node_id:
-                server.raft.introduce(other.raft_id, other.rpc_address)
+                server.raft.locate(other.raft_id, other.rpc_address)
 
     def _announce(self, *, leads: bool) -> None:
         """Fire the new-leader event, once per leadership."""

@@ -46,7 +46,7 @@ class PoolConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """How long dead members still receive gossip, so that they can refute."""
 
     dead_node_reclaim_time: float = 30.0
-    """Time before a dead member's name may move to another address; 0 means never."""
+    """Time before a dead member's name may pass to another node ID; 0 means never."""
 
     push_pull_interval: float = 30.0
     """Time between full state syncs; longer in pools of more than 32 members."""

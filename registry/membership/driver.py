@@ -51,6 +51,9 @@ MAX_BUFFERED: Final = 64 * 1024 * 1024
 MIN_STREAM_RATE: Final = 64 * 1024
 """Bytes per second at which a message of any size is in time. A large pool's view has megabytes."""
 
+CONNECT_SHARE: Final = 0.35
+"""The part of the stream timeout that connecting may take. A former address sends no reset."""
+
 EVENTS_PER_ITERATION: Final = 256
 """Events delivered per event loop iteration: a whole pool may be reaped at once."""
 
@@ -303,7 +306,15 @@ class Driver:
 
     # -- streams -------------------------------------------------------------------------------
 
-    async def exchange(self, to: Address, *, join: bool) -> None:
+    async def screen(self, to: Address) -> None:
+        """Check that ``to`` may get our view, since it merges whatever it is sent.
+
+        Raises as :meth:`exchange`.
+        """
+        if self._serf.quarantine is not None:
+            await self._push_pull(to, seal_stream(self._codec, PushPull()))
+
+    async def exchange(self, to: Address, *, join: bool, is_screened: bool = False) -> None:
         """Do a push-pull with ``to``.
 
         Raises:
@@ -312,8 +323,8 @@ class Driver:
         """
         began = self._runtime.clock.now()
         try:
-            if join and self._serf.quarantine is not None:  # the peer merges whatever it is sent
-                await self._push_pull(to, seal_stream(self._codec, PushPull()))
+            if join and not is_screened:
+                await self.screen(to)
             view = await self._work.result(to[0], self._sealed_view(join=join))
             await self._work.result(to[0], self._merge(await self._push_pull(to, view)))
         finally:
@@ -399,7 +410,7 @@ class Driver:
         transport, stream = await self._runtime.network.connect_stream(
             lambda: StreamConnection(StreamReader(self._codec, accepted=False), self._work),
             *to,
-            timeout=timeout,
+            timeout=min(timeout, CONNECT_SHARE * self._timeout),
         )
         self._measured[Occurrence.TCP_CONNECT].observe(1)
         try:
@@ -473,6 +484,7 @@ class Driver:
             case Ping():
                 if message.node in ("", self._serf.name) and not self._is_quarantined(message):
                     self._write(stream, seal_stream(self._codec, Ack(message.seq_no)))
+                    self._serf.swim.prober.reachability.probed_at = self._runtime.clock.now()
             case PushPull():
                 if reason := (yield from self._alien_refusal(message)):
                     self._write(stream, seal_stream(self._codec, ErrorReply(reason)))

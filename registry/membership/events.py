@@ -86,6 +86,8 @@ class NameConflict(msgspec.Struct, frozen=True):
     name: str
     held: Address
     claimed: Address
+    is_unanswered: bool = False
+    """Whether gossip has the local node at ``claimed``, and it does not answer there."""
 
 
 Event: TypeAlias = MemberEvent | UserEvent | QueryReceived | NameConflict

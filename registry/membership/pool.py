@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from math import ceil, log10
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 import structlog
@@ -16,6 +17,7 @@ from prometheus_client import CollectorRegistry
 from lictor.registry.compat.error_text import problem_list
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.logs.path_failures import PathFailures
+from lictor.runtime.tasks import cancel_and_wait
 
 from .addresses import Address, parse_address
 from .config import PoolConfig
@@ -46,11 +48,16 @@ from .swim.member_state import MAX_META
 
 log = structlog.get_logger("membership")
 
+T = TypeVar("T")
+
 DEFAULT_PORT: Final = 8301
 """The port for a join address that has none."""
 
 REJOIN_ATTEMPTS: Final = 16
 """Members from the snapshot that a rejoin tries."""
+
+JOIN_HEAD_START: Final = 0.25
+"""Seconds that a join waits for one address before it also tries the next."""
 
 MAX_RECONNECTS: Final = 4
 """Failed members that get a push-pull at the same time. One may bring many others back."""
@@ -142,6 +149,7 @@ class Pool:
         self._driver: Driver | None = None
         self._core: Serf | None = None
         self._left = False
+        self._joining = asyncio.Lock()
         self._reconnecting = asyncio.Semaphore(MAX_RECONNECTS)
 
     # -- life ----------------------------------------------------------------------------------
@@ -200,23 +208,46 @@ class Pool:
         return bool(self._before)
 
     async def _rejoin(self, addresses: tuple[MemberAddress, ...]) -> None:
-        """Rejoin through any member from the snapshot."""
-        while self.size == 1:
-            for address in self._rng.sample(addresses, min(REJOIN_ATTEMPTS, len(addresses))):
-                host = f"[{address.host}]" if ":" in address.host else address.host
-                try:
-                    await self.join([f"{host}:{address.port}"])
-                except (OSError, MembershipError) as error:
-                    log.debug("previous member unreachable", member=address.name, error=str(error))
-                else:
-                    log.info("rejoined pool", pool=self._pool, member=address.name)
-                    return
+        """Rejoin the members from the snapshot.
+
+        One is not enough: members that have all moved may meet each other before the rest.
+        """
+
+        async def rejoin(address: MemberAddress) -> None:
+            if self.member(address.name) is not None:
+                return
+            host = f"[{address.host}]" if ":" in address.host else address.host
+            try:
+                await self.join([f"{host}:{address.port}"])
+            except (OSError, MembershipError) as error:
+                log.debug("previous member unreachable", member=address.name, error=str(error))
+            else:
+                log.info("rejoined pool", pool=self._pool, member=address.name)
+
+        while True:
+            chosen = self._rng.sample(addresses, min(REJOIN_ATTEMPTS, len(addresses)))
+            await self._in_turn(map(rejoin, chosen))
+            if self.size > 1:
+                return
             log.warning(
                 "rejoin failed, no previous member reachable",
                 pool=self._pool,
                 members=len(addresses),
             )
             await self._runtime.clock.sleep(self._config.reconnect_interval)
+
+    async def _in_turn(self, attempts: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+        """The results of ``attempts``. One that is slow does not hold up the next."""
+        tasks: list[asyncio.Task[T]] = []
+        try:
+            for attempt in attempts:
+                tasks.append(asyncio.get_running_loop().create_task(attempt))
+                with suppress(TimeoutError):
+                    async with self._runtime.clock.timeout(JOIN_HEAD_START):
+                        await asyncio.wait(tasks[-1:])
+            return await asyncio.gather(*tasks)
+        finally:
+            await cancel_and_wait(*tasks)
 
     def _known(self) -> GossipSnapshot:
         """The current content for the snapshot."""
@@ -246,30 +277,33 @@ class Pool:
     ) -> tuple[int, list[str]]:
         """As :meth:`join`, and also return an error text for each member that was not reached."""
         serf, driver = self._serf, self._running
-        failures = []
-        joined = 0
-        serf.ignoring_old_events = ignore_old
-        try:
-            for text in addresses:
-                try:
-                    to = parse_address(text, self._default_port)
-                except InvalidAddress as error:
-                    failures.append(resolve_error(text, error))
-                    continue
-                try:
-                    targets = await self._targets(to)
-                except OSError as error:
-                    failures.append(join_error(text, to, error))
-                    continue
-                for target in targets:
+
+        async def join_member(text: str, target: Address) -> str:
+            try:
+                await driver.screen(target)
+                async with self._joining:  # the first pool that is merged decides on the others
+                    serf.ignoring_old_events = ignore_old
                     try:
-                        await driver.exchange(target, join=True)
-                    except (OSError, MembershipError) as error:
-                        failures.append(join_error(text, target, error))
-                    else:
-                        joined += 1
-        finally:
-            serf.ignoring_old_events = False
+                        await driver.exchange(target, join=True, is_screened=True)
+                    finally:
+                        serf.ignoring_old_events = False
+            except (OSError, MembershipError) as error:
+                return join_error(text, target, error)
+            return ""
+
+        async def join_address(text: str) -> list[str]:
+            try:
+                to = parse_address(text, self._default_port)
+            except InvalidAddress as error:
+                return [resolve_error(text, error)]
+            try:
+                targets = await self._targets(to)
+            except OSError as error:
+                return [join_error(text, to, error)]
+            return await self._in_turn(join_member(text, target) for target in targets)
+
+        errors = [it for each in await self._in_turn(map(join_address, addresses)) for it in each]
+        joined, failures = errors.count(""), list(filter(None, errors))
         if failures and not joined:
             raise JoinFailed(problem_list(failures))
         if joined:
@@ -296,19 +330,23 @@ class Pool:
         """
         return await self._running.pull(parse_address(address, self._default_port))
 
+    async def answers(self, member: Member) -> bool:
+        """Whether ``member`` answers a TCP ping at its address."""
+        to, deadline = (member.address, member.port), self._now() + self._config.probe_timeout
+        return await self._running.is_answered(PingByStream(to, member.name, 0, deadline))
+
     async def reconnect(self, name: str) -> bool:
         """Whether the failed member ``name`` answers. If it is admitted, it is then alive again."""
         member, driver = self.member(name), self._running
         if member is None or member.status is not MemberStatus.FAILED:
             return False
-        to, deadline = (member.address, member.port), self._now() + self._config.probe_timeout
-        if not await driver.is_answered(PingByStream(to, name, 0, deadline)):
+        if not await self.answers(member):
             return False
         try:
             async with self._reconnecting:
                 for _ in range(2):  # the first brings it the accusation, the second us the answer
                     if self.member(name) is member:
-                        await driver.exchange(to, join=True)
+                        await driver.exchange((member.address, member.port), join=True)
         except (OSError, MembershipError) as error:
             log.debug("push-pull failed", peer=name, error=str(error))
         return True
@@ -348,6 +386,17 @@ class Pool:
     def address(self) -> Address:
         """The advertised address."""
         return self._serf.swim.own.address
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether the other members have this one as alive, at its address."""
+        return self._serf.swim.is_reached(now=self._now())
+
+    @property
+    def may_be_clone(self) -> bool:
+        """Whether the pool has this node at another address, where it may still be alive."""
+        swim = self._serf.swim
+        return swim.member_states.moves.may_be_clone and swim.has_others()
 
     def members(self) -> list[Member]:
         """All members by name, including the local, failed and left ones."""
@@ -603,6 +652,8 @@ class Pool:
                 self._metrics.members.labels(self._pool).set(len(serf.roster.by_name))
                 if self._snapshot is not None:
                     self._snapshot.touch()
+            case NameConflict(is_unanswered=True):
+                log.debug("former address still in gossip", address=event.claimed)
             case NameConflict():
                 self.last_conflict_at = self._now()
                 log.warning(

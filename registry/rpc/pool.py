@@ -29,6 +29,9 @@ log = structlog.get_logger("client")
 CONNECT_TIMEOUT: Final = 2.0
 """Seconds to connect, and again for the handshake."""
 
+CONNECT_HEAD_START: Final = 0.5
+"""Seconds after which a call may try another server. A server's former address sends no reset."""
+
 PING_AFTER: Final = 1.0
 """Seconds of silence after which a server with pending calls is pinged."""
 
@@ -159,17 +162,36 @@ class ConnectionPool:
         caller = self._callers.get(address)
         if caller is not None and caller.is_open and not caller.is_retired:
             return caller
+        try:
+            return await shield(self._connecting(address))
+        except (TimeoutError, _HandshakeTimeout):
+            if caller is None or not caller.is_open:
+                raise
+            return caller  # retired, but it works while the server is too busy for a handshake
+
+    async def is_slow_to_connect(self, address: str) -> bool:
+        """Whether connecting takes longer than the head start. It then goes on in the background.
+
+        Raises:
+            OSError: connecting has failed.
+        """
+        if (caller := self._callers.get(address)) is None or not caller.is_open:
+            opening = self._connecting(address)
+            with suppress(TimeoutError):
+                async with self._clock.timeout(CONNECT_HEAD_START):
+                    await asyncio.wait([opening])
+            if not opening.done():
+                return True
+            opening.result()
+        return False
+
+    def _connecting(self, address: str) -> asyncio.Task[Caller]:
         opening = self._opening.get(address)
         if opening is None:
             opening = asyncio.get_running_loop().create_task(self._open(address))
             self._opening[address] = opening
             opening.add_done_callback(partial(self._opened, address))
-        try:
-            return await shield(opening)
-        except (TimeoutError, _HandshakeTimeout):
-            if caller is None or not caller.is_open:
-                raise
-            return caller  # retired, but it works while the server is too busy for a handshake
+        return opening
 
     def log_unreachable(self, address: str, error: OSError) -> None:
         """Log a failure to connect; repeated ones are counted in a later line."""

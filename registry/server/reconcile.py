@@ -54,8 +54,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 def registration(member: Member, state: State) -> RegisterEntity:
     """The command that registers ``member`` and its ``serfHealth`` check.
 
-    A node that exists with the same ID is left to its own agent, because gossip learns of new
-    addresses later than the catalog. A member without an ID has no agent to do that.
+    A node that exists with the same ID is left to its own agent; see :func:`relocation`. A member
+    without an ID has no agent to do that.
     """
     existing = state.nodes.rows.get(member.name.lower())
     known = (
@@ -103,6 +103,25 @@ def registrations(
         return [desired]
     failed = _serf_health(msgspec.structs.replace(member, alive=False))
     return [RegisterEntity(former, None, (failed,), skip_node_update=True), desired]
+
+
+def relocation(member: Member, state: State) -> RegisterEntity | None:
+    """The command that gives the node of ``member`` its address, if it has another.
+
+    Its agent may lack the token for that. The catalog may also be ahead of gossip, so first check
+    that the member answers at this address.
+    """
+    node = state.nodes.rows.get(member.name.lower())
+    if node is None or node.id != member.node_id or node.address == member.address:
+        return None
+    has_new_family = (":" in node.address) != (":" in member.address)
+    tagged = node.tagged_addresses and {
+        tag: member.address if address == node.address else address
+        for tag, address in node.tagged_addresses.items()
+        if not (has_new_family and address == node.address and tag.endswith(("_ipv4", "_ipv6")))
+    }
+    moved = msgspec.structs.replace(node, address=member.address, tagged_addresses=tagged)
+    return RegisterEntity(moved, None, ())
 
 
 def gossiped_failures(member: Member, tag: str, state: State) -> RegisterEntity | None:

@@ -127,6 +127,33 @@ class SimulatedCluster:
         self.crash(name)
         return await self.start(name, **self._own_settings[name])
 
+    async def move(self, name, address="", *, late=0.0):
+        """Stop an agent if it runs, and start it with its data at ``address`` or a new one."""
+        if name in self.agents:
+            await self.stop(name)
+        self.world.crash(name)
+        self.world.readdress(name, address, late=late)
+        return await self.start(name, **self._own_settings[name])
+
+    async def clone(self, name, machine):
+        """Start a copy of an agent's disk on the host ``machine``."""
+        self.world.host(machine).disk.restore(self.world.host(name).disk.backup())
+        return await self.start(machine, **self._own_settings[name] | {"node_name": name})
+
+    async def is_ready(self, name):
+        """Whether an agent says that it is ready."""
+        status = await self.status(name, "GET", "/v1/lictor/ready")
+        assert status in {200, 503}
+        return status == 200
+
+    async def until_ready(self, *names, within=60.0):
+        """Wait until these agents, or all that run, are ready at the same time."""
+
+        async def are_ready():
+            return all([await self.is_ready(name) for name in names or self.agents])
+
+        await eventually(are_ready, within=within)
+
     def wipe(self, *names):
         """Crash these hosts, and empty their disks."""
         self.crash(*names)

@@ -117,6 +117,8 @@ class AntiEntropy:
         """This agent's own record; replaced when its configuration changes."""
         self.cluster_size = 1
         """Nodes in the cluster; set by the agent as membership changes."""
+        self.may_be_clone: Callable[[], bool] = lambda: False
+        """While this holds, nothing is synced: it would overwrite the original's node."""
         self._local = local
         self._registry = registry
         self._clock = clock
@@ -264,6 +266,8 @@ class AntiEntropy:
     async def run_sync(self) -> None:
         """Sync until cancelled."""
         while True:
+            while self.may_be_clone():
+                await self._clock.sleep(FIRST_RETRY / 4)
             waiting, self._waiting = self._waiting, []
             self._wake.clear()
             await self._sync_once()

@@ -82,6 +82,8 @@ MAX_EVENT: Final = 2048
 SHARED_EVENTS: Final = 2048
 """The newest user events that a push-pull includes; peers buffer 512 Lamport times."""
 
+NODE_ID_TAG: Final = "id"
+
 Admit = Callable[[Member], str | None]
 """Why a member may not be in this pool; ``None`` when it may."""
 
@@ -368,10 +370,20 @@ class Serf:
         """SWIM reports that ``peer`` is dead or has left."""
         self.roster.departed(peer, now=now)
 
-    def conflicted(self, peer: Peer, claimed: Address, *, now: float) -> None:
+    def is_same_node(self, meta: bytes, other: bytes) -> bool:
+        """Whether the tags of two members have one node ID."""
+        try:
+            node_id = decode_tags(meta).get(NODE_ID_TAG)
+            return bool(node_id) and node_id == decode_tags(other).get(NODE_ID_TAG)
+        except MalformedMessage:
+            return False  # malformed tags count as empty
+
+    def conflicted(
+        self, peer: Peer, claimed: Address, *, now: float, is_unanswered: bool = False
+    ) -> None:
         """SWIM reports a name conflict."""
         del now
-        self._events.append(NameConflict(peer.name, peer.address, claimed))
+        self._events.append(NameConflict(peer.name, peer.address, claimed, is_unanswered))
 
     def get_broadcasts(self, overhead: int, space: int) -> list[bytes]:
         """Broadcasts to piggyback: intents first, then queries, then events."""

@@ -47,15 +47,15 @@ from lictor.registry.membership.messages import (
 from lictor.registry.membership.timers import Timer, Timers
 from lictor.runtime.work_queue import Steps
 
+from . import suspicion
 from .member_state import MAX_META, MemberListener, MemberStates
 from .outbox import Outbox
-from .peers import VERSIONS, Peer, Peers
+from .peers import MAX_INCARNATION, VERSIONS, Peer, Peers
 from .prober import Prober
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 5
 PROTOCOL: Final = 2
-MAX_INCARNATION: Final = 0xFFFF_FFFF
 MAX_MESSAGE: Final = 4096
 """Bytes of one message in a packet. Peers put at most 1,400 bytes into a whole packet."""
 
@@ -132,15 +132,6 @@ class Swim:
             more=delegate.get_broadcasts,
             wake=self.wake,
         )
-        self.member_states = MemberStates(
-            config,
-            self.own,
-            self.peers,
-            self.outbox,
-            self._timers,
-            delegate,
-            refute=self._refute,
-        )
         self.prober = Prober(
             config,
             self.peers,
@@ -148,8 +139,21 @@ class Swim:
             self._timers,
             own=self.own,
             acked=delegate.acked,
-            suspect=self.member_states.suspect,
+            suspect=self._suspect,
         )
+        self.member_states = MemberStates(
+            config,
+            self.own,
+            self.peers,
+            self.outbox,
+            self._timers,
+            delegate,
+            prober=self.prober,
+            refute=self._refute,
+        )
+
+    def _suspect(self, suspect: Suspect, now: float) -> None:
+        self.member_states.suspect(suspect, now)
 
     # -- time ----------------------------------------------------------------------------------
 
@@ -235,7 +239,7 @@ class Swim:
         message = decode(content)
         match message:
             case Ping():
-                self.prober.receive_ping(message, source, self._delegate.ack_payload())
+                self.prober.receive_ping(message, source, self._delegate.ack_payload(), now=now)
             case Ack():
                 self.prober.receive_ack(message, now=now)
             case IndirectPing():
@@ -372,6 +376,12 @@ class Swim:
             own.state, own.changed = State.LEFT, now
             self.outbox.broadcast(own.name, Dead(own.incarnation, own.name, own.name), done)
             self._delegate.departed(own, now=now)
+
+    def is_reached(self, *, now: float) -> bool:
+        """Whether the other members have us as alive, at our address."""
+        interval = self._config.probe_interval
+        timeout = suspicion.shortest(self._config.suspicion_mult, len(self.peers), interval)
+        return self.prober.reachability.is_reached(detection_time=interval + timeout, now=now)
 
     def has_others(self) -> bool:
         """Whether another member is alive."""

@@ -20,8 +20,10 @@ from lictor.registry.membership.messages import Alive, Dead, State, Suspect, enc
 from lictor.registry.membership.timers import Timers
 
 from . import suspicion
+from .moves import ConflictListener, Moves
 from .outbox import Outbox
 from .peers import Peer, Peers
+from .prober import Prober
 
 MAX_META: Final = 512
 """Bytes of a member's metadata. Source: memberlist, ``MetaMaxSize``."""
@@ -31,7 +33,7 @@ MAX_VERSIONS: Final = 32
 """Bytes of a member's protocol versions; peers send 6."""
 
 
-class MemberListener(Protocol):
+class MemberListener(ConflictListener, Protocol):
     """Receives member state changes."""
 
     def refusal(self, peer: Peer) -> str | None:
@@ -46,8 +48,8 @@ class MemberListener(Protocol):
     def departed(self, peer: Peer, *, now: float) -> None:
         """``peer`` is dead, or has left."""
 
-    def conflicted(self, peer: Peer, claimed: Address, *, now: float) -> None:
-        """A node at ``claimed`` uses the name of ``peer``."""
+    def is_same_node(self, meta: bytes, other: bytes) -> bool:
+        """Whether the metadata of two members has one node ID."""
 
 
 class MemberStates:
@@ -62,6 +64,7 @@ class MemberStates:
         timers: Timers,
         audience: MemberListener,
         *,
+        prober: Prober,
         refute: Callable[[int], None],
     ) -> None:
         """``refute`` broadcasts that we are alive, above the accused incarnation."""
@@ -72,6 +75,18 @@ class MemberStates:
         self._timers = timers
         self._delegate = audience
         self._refute = refute
+        self._reachability = prober.reachability
+        self.moves = Moves(
+            config,
+            own,
+            peers,
+            outbox,
+            timers,
+            prober,
+            listener=audience,
+            accept=self._accept_alive,
+            refute=refute,
+        )
         self.leaving = False
         """Whether we are leaving, and so no longer refute."""
 
@@ -82,15 +97,24 @@ class MemberStates:
         address = (addresses.to_text(alive.addr), alive.port)
         check_alive(alive)
         peer = self._peers.by_name.get(alive.node) or self._add_member(alive, address, now)
-        if peer is self._own:
-            self._handle_own_alive(alive, address, now)
-            return
-        moved = peer.address != address
-        if moved and not self._may_move(peer, now):
-            self._delegate.conflicted(peer, address, now=now)
-            return
-        if alive.incarnation > peer.incarnation or moved:  # S1
+        if peer.address != address:
+            self._handle_other_address(peer, alive, address, now)
+        elif peer is self._own:
+            self._handle_own_alive(alive)
+        elif alive.incarnation > peer.incarnation:  # S1
             self._accept_alive(peer, alive, address, now)
+
+    def _handle_other_address(self, peer: Peer, alive: Alive, address: Address, now: float) -> None:
+        if self._delegate.is_same_node(peer.meta, alive.meta):
+            moved = Peer(alive.node, address, alive.meta, alive.vsn, 0, State.ALIVE, now)
+            if peer is not self._own and self._delegate.refusal(moved) is not None:
+                raise MalformedMessage("refused")
+            self.moves.claim(peer, alive, address, now)
+        elif peer is not self._own and self._is_name_free(peer, now):
+            peer.incarnation = peer.relayed_claim = -1  # they were another node's
+            self._accept_alive(peer, alive, address, now)
+        else:
+            self._delegate.conflicted(peer, address, now=now)
 
     def _add_member(self, alive: Alive, address: Address, now: float) -> Peer:
         """Add a new member, as dead until its alive message is accepted."""
@@ -110,7 +134,7 @@ class MemberStates:
         peer.address = address
         peer.meta = alive.meta
         peer.vsn = alive.vsn or peer.vsn
-        peer.incarnation = alive.incarnation
+        peer.incarnation = max(peer.incarnation, alive.incarnation)  # S1
         if peer.state is not State.ALIVE:
             peer.state, peer.changed = State.ALIVE, now
         self._outbox.broadcast(peer.name, alive)
@@ -120,18 +144,15 @@ class MemberStates:
         elif changed:
             self._delegate.updated(peer, now=now)
 
-    def _may_move(self, peer: Peer, now: float) -> bool:
-        """Whether the name of ``peer`` is free for another address."""
+    def _is_name_free(self, peer: Peer, now: float) -> bool:
+        """Whether the name of ``peer`` is free for another node."""
         reclaim = self._config.dead_node_reclaim_time
         if peer.state is State.DEAD:
             return 0 < reclaim < now - peer.changed
         return peer.state is State.LEFT
 
-    def _handle_own_alive(self, alive: Alive, address: Address, now: float) -> None:
+    def _handle_own_alive(self, alive: Alive) -> None:
         own = self._own
-        if address != own.address:
-            self._delegate.conflicted(own, address, now=now)
-            return
         if alive.incarnation < own.incarnation:
             return
         same = alive.meta == own.meta and alive.vsn == own.vsn
@@ -141,6 +162,8 @@ class MemberStates:
     def suspect(self, suspect: Suspect, now: float) -> None:
         """Handle a suspect message."""
         peer = self._peers.by_name.get(suspect.node)
+        if peer is self._own:
+            self._reachability.accused_at = now
         if peer is None or suspect.incarnation < peer.incarnation:
             return  # S1
         if peer.suspicion is not None:
@@ -192,6 +215,8 @@ class MemberStates:
     def dead(self, dead: Dead, now: float) -> None:
         """Handle a dead message; one from the member itself means that it leaves."""
         peer = self._peers.by_name.get(dead.node)
+        if peer is self._own:
+            self._reachability.accused_at = now
         if peer is None or dead.incarnation < peer.incarnation or peer.gone:
             return  # S1
         if peer is self._own:

@@ -21,6 +21,8 @@ from .suspicion import Suspicion
 FULL_SCAN_LIMIT: Final = 32
 """Up to this many members, random selection considers them all."""
 
+MAX_INCARNATION: Final = 0xFFFF_FFFF
+
 VERSIONS: Final = 6
 """Length of the version vector: min, max and current of both protocol layers."""
 
@@ -40,6 +42,8 @@ class Peer:
     suspicion: Suspicion | None = None
     timer: Timer | None = None
     """The suspicion timer, which declares it dead."""
+    relayed_claim: int = 0
+    """The incarnation of the newest claim of another address that was passed on."""
 
     @property
     def gone(self) -> bool:

@@ -8,20 +8,34 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from lictor.registry.membership import addresses
 from lictor.registry.membership.addresses import Address
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.effects import Dropped, PingByStream
 from lictor.registry.membership.measures import Duration, Occurrence
-from lictor.registry.membership.messages import Ack, IndirectPing, Nack, Ping, State, Suspect
+from lictor.registry.membership.messages import (
+    Ack,
+    IndirectPing,
+    Nack,
+    Ping,
+    State,
+    Suspect,
+    encode,
+)
 from lictor.registry.membership.timers import Timers
 
 from .awareness import Awareness
 from .outbox import Outbox
 from .peers import Peer, Peers
+from .reachability import Reachability
 
 MAX_RELAYED = 1024
 """Limit on concurrent probes on behalf of other members."""
+
+LOCATED = b"@"
+"""Begins the payload of the ack to an address check. Serf's payloads begin with a version."""
 
 Acked = Callable[[str, float, bytes], None]
 """Called with the member's name, the round trip time in seconds, and the ack's payload."""
@@ -52,6 +66,25 @@ class Relayed:
     nack: bool
 
 
+@dataclass(slots=True)
+class AddressCheck:
+    """Whether a member answers at one address."""
+
+    address: Address
+    is_answered: bool = False
+    is_elsewhere: bool = False
+    """Whether it has answered that it advertises another address. Its host may have both."""
+
+    def take(self, payload: bytes) -> None:
+        """Record an ack."""
+        self.is_elsewhere |= payload.startswith(LOCATED) and payload != _located(self.address)
+        self.is_answered = not self.is_elsewhere
+
+
+def _located(address: Address) -> bytes:
+    return LOCATED + addresses.to_bytes(address[0]) + address[1].to_bytes(2)
+
+
 class Prober:
     """The probes of one member, ours and those we do for others."""
 
@@ -76,6 +109,8 @@ class Prober:
         self._seq_no = 0
         self._current: Probe | None = None
         self._relayed: dict[int, Relayed] = {}
+        self._checks: dict[int, AddressCheck] = {}
+        self.reachability = Reachability()
         self.awareness = Awareness(config.awareness_max_multiplier)
 
     def tick(self, now: float) -> None:
@@ -128,16 +163,21 @@ class Prober:
         if probe is not self._current or peer is None:
             return
         probe.indirect = True
+        probe.awaited_nacks = self._ping_indirectly(peer, probe.seq_no, probe.deadline)
+
+    def _ping_indirectly(self, peer: Peer, seq_no: int, deadline: float) -> int:
+        """Ping through other members and over TCP; return how many nacks to expect."""
+        nacks = 0
         host, port = peer.address
         source_host, source_port = self._own.address
         for other in self._peers.choose(
             self._config.indirect_checks,
-            lambda other: other.name != probe.name and other.state is State.ALIVE,
+            lambda other: other.name != peer.name and other.state is State.ALIVE,
         ):
             nack = other.speaks(4)
-            probe.awaited_nacks += nack
+            nacks += nack
             request = IndirectPing(
-                seq_no=probe.seq_no,
+                seq_no=seq_no,
                 target=addresses.to_bytes(host),
                 port=port,
                 node=peer.name,
@@ -148,8 +188,31 @@ class Prober:
             )
             self._outbox.send(other.address, request, peer=other)
         if self._config.stream_pings and peer.speaks(3):
-            effect = PingByStream(peer.address, peer.name, probe.seq_no, probe.deadline)
-            self._outbox.effects.append(effect)
+            self._outbox.effects.append(PingByStream(peer.address, peer.name, seq_no, deadline))
+        return nacks
+
+    def check(self, peer: Peer, address: Address, *, now: float, until: float) -> AddressCheck:
+        """Find out by ``until`` whether ``peer`` answers at ``address``. Silence accuses no member.
+
+        Unlike a probe, its direct pings have a source address without a source name.
+        """
+        seq_no = self._next_seq_no()
+        check = self._checks[seq_no] = AddressCheck(address)
+        ping = [encode(replace(self._ping(seq_no, peer.name), source_node=""))]
+
+        def repeat(_: float) -> None:
+            if not (check.is_answered or check.is_elsewhere):
+                self._outbox.send_parts(address, ping, peer=peer)
+                if address == peer.address:
+                    self._ping_indirectly(peer, seq_no, until)
+
+        def end(_: float) -> None:
+            del self._checks[seq_no]
+
+        self._outbox.send_parts(address, ping, peer=peer)
+        self._timers.at(now + (until - now) / 4, repeat)
+        self._timers.at(until, end)
+        return check
 
     def _conclude(self, probe: Probe, now: float) -> None:
         if probe is not self._current:
@@ -164,12 +227,15 @@ class Prober:
     def _succeed(self, probe: Probe, now: float) -> None:
         self._outbox.note(Duration.PROBE, now - probe.sent)
         self._current = None
+        self.reachability.acked_at = now
         self.awareness.change(-1)
 
     def answered_by_stream(self, seq_no: int, *, now: float) -> None:
         """Handle the ack of the TCP fallback ping for probe ``seq_no``."""
         if self._current is not None and self._current.seq_no == seq_no:
             self._succeed(self._current, now)
+        elif seq_no in self._checks:
+            self._checks[seq_no].take(b"")
 
     def receive_ack(self, ack: Ack, *, now: float) -> None:
         """Handle the ack of a local or a relayed probe."""
@@ -178,6 +244,9 @@ class Prober:
             self._succeed(probe, now)
             if not probe.indirect:
                 self._acked(probe.name, now - probe.sent, ack.payload)
+            return
+        if ack.seq_no in self._checks:
+            self._checks[ack.seq_no].take(ack.payload)
             return
         relayed = self._relayed.pop(ack.seq_no, None)
         if relayed is None:
@@ -191,11 +260,15 @@ class Prober:
         if probe is not None and probe.seq_no == nack.seq_no and probe.nacks < probe.awaited_nacks:
             probe.nacks += 1
 
-    def receive_ping(self, ping: Ping, source: Address, payload: bytes) -> None:
+    def receive_ping(self, ping: Ping, source: Address, payload: bytes, *, now: float) -> None:
         """Ack a ping that is addressed to the local member."""
         if ping.node not in ("", self._own.name):
             self._outbox.effects.append(Dropped("ping for another"))
             return
+        if ping.source_addr and not ping.source_node:
+            payload = _located(self._own.address)
+        else:
+            self.reachability.probed_at = now
         peer = self._peers.by_name.get(ping.source_node)
         self._outbox.send(source, Ack(ping.seq_no, payload), peer=peer)
 

@@ -41,6 +41,7 @@ UNENFORCED = "Enforce acl= in the query or command, or by request.require() with
 FLAGS = {"enable_debug": True, "encrypt": GOSSIP_KEY, "connect.enabled": True}
 
 PUBLIC = {
+    "GET /v1/lictor/ready",
     "GET /v1/lictor/version",
     "GET /v1/lictor/xds/ports",
     "GET /v1/lictor/openapi.json",

@@ -1,0 +1,126 @@
+"""Claims that a known node is at another address: a move, a clone, or outdated gossip.
+
+Incarnations alone cannot tell these apart, because a restarted member counts from 1 again. So each
+member pings both addresses itself.
+
+Invariants
+    M1  A member keeps its address while it answers there, directly or through other members.
+    M2  A claim with no higher incarnation counts only if the member answers at the claimed address.
+    M3  The local member outbids a claim on its name once, so that two clones do not compete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Protocol
+
+from lictor.registry.membership.addresses import Address
+from lictor.registry.membership.config import PoolConfig
+from lictor.registry.membership.errors import MalformedMessage
+from lictor.registry.membership.messages import Alive
+from lictor.registry.membership.timers import Timers
+
+from .outbox import Outbox
+from .peers import MAX_INCARNATION, Peer, Peers
+from .prober import AddressCheck, Prober
+
+MIN_CHECK_TIME: Final = 1.0
+"""Seconds that a member has to answer at its address, or else ``probe_timeout``."""
+
+MAX_CLAIMS: Final = 1024
+"""Claims that are checked at the same time."""
+
+
+class ConflictListener(Protocol):
+    """Receives the claims that were not accepted."""
+
+    def conflicted(
+        self, peer: Peer, claimed: Address, *, now: float, is_unanswered: bool = False
+    ) -> None:
+        """A node at ``claimed`` uses the name of ``peer``."""
+
+
+@dataclass(slots=True)
+class _Claim:
+    alive: Alive
+    """The newest message that makes it."""
+    claimed: AddressCheck
+    held: AddressCheck | None
+    """``None`` for a claim on the local member."""
+
+
+class Moves:
+    """Checks claims. ``accept`` moves a member, and ``refute`` raises the local incarnation."""
+
+    def __init__(
+        self,
+        config: PoolConfig,
+        own: Peer,
+        peers: Peers,
+        outbox: Outbox,
+        timers: Timers,
+        prober: Prober,
+        *,
+        listener: ConflictListener,
+        accept: Callable[[Peer, Alive, Address, float], None],
+        refute: Callable[[int], None],
+    ) -> None:
+        self._check_time = max(MIN_CHECK_TIME, config.probe_timeout)
+        self._own = own
+        self._peers = peers
+        self._outbox = outbox
+        self._timers = timers
+        self._prober = prober
+        self._listener = listener
+        self._accept = accept
+        self._refute = refute
+        self._claims: dict[tuple[str, Address], _Claim] = {}
+        self._outbid: Address | None = None
+        self._is_claimed = False
+
+    @property
+    def may_be_clone(self) -> bool:
+        """Whether gossip has had this node elsewhere, and no member has probed it here yet."""
+        return self._is_claimed and not self._prober.reachability.was_probed
+
+    def claim(self, peer: Peer, alive: Alive, address: Address, now: float) -> None:
+        """Check whether ``peer`` has moved to ``address``; raises MalformedMessage if too busy."""
+        key, until = (peer.name, address), now + self._check_time
+        if (claim := self._claims.get(key)) is None:
+            if len(self._claims) >= MAX_CLAIMS:
+                raise MalformedMessage("too many members")
+            check = partial(self._prober.check, peer, now=now, until=until)
+            held = None if peer is self._own else check(peer.address)
+            self._claims[key] = _Claim(alive, check(address), held)
+            self._timers.at(until, partial(self._conclude, peer, address))
+        elif alive.incarnation > claim.alive.incarnation:
+            claim.alive = alive
+        if peer is self._own:
+            self._is_claimed = True
+        elif alive.incarnation > max(peer.incarnation, peer.relayed_claim):
+            peer.relayed_claim = alive.incarnation  # the others check it at the same time
+            self._outbox.broadcast(peer.name, alive)
+
+    def _conclude(self, peer: Peer, address: Address, now: float) -> None:
+        claim = self._claims.pop((peer.name, address))
+        if claim.held is None:
+            self._conclude_own(claim, now)
+            return
+        if self._peers.by_name.get(peer.name) is not peer or peer.address != claim.held.address:
+            return  # it was forgotten or has moved meanwhile
+        if not claim.claimed.is_answered and claim.alive.incarnation <= peer.incarnation:
+            return  # M2
+        if claim.held.is_answered:  # M1
+            self._listener.conflicted(peer, address, now=now)
+        else:
+            self._accept(peer, claim.alive, address, now)
+
+    def _conclude_own(self, claim: _Claim, now: float) -> None:
+        own, address, is_answered = self._own, claim.claimed.address, claim.claimed.is_answered
+        self._listener.conflicted(own, address, now=now, is_unanswered=not is_answered)
+        is_newer = own.incarnation <= claim.alive.incarnation < MAX_INCARNATION
+        if is_newer and not is_answered and not own.gone and address != self._outbid:  # M3
+            self._outbid = address
+            self._refute(claim.alive.incarnation)

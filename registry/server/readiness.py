@@ -1,0 +1,47 @@
+"""Whether a server is ready, for ``/v1/lictor/ready``. One may be stopped when all are. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from lictor.raft.membership import Configuration
+
+MAX_LAG: Final = 2.0
+"""Seconds by which the state of a server that has caught up may be behind the leader's."""
+
+
+class ServerState(msgspec.Struct, frozen=True, kw_only=True):
+    """What a server knows of its own place in the cluster."""
+
+    raft_id: int
+    address: str
+    configuration: Configuration
+    has_leader: bool
+    last_contact: float
+    has_storage_fault: bool
+    is_read_replica: bool
+    is_known: bool
+    """Whether the other servers' gossip has it at its address."""
+    is_reached: bool
+    awaits_removal: bool
+
+
+def server_unready(state: ServerState) -> str:
+    """Why a server is not ready; empty if it is."""
+    configuration = state.configuration
+    place = configuration.members if state.is_read_replica else configuration.all_voters
+    is_alone = configuration.all_voters == (state.raft_id,)
+    is_recorded = configuration.address(state.raft_id) == state.address
+    reasons = {
+        "it knows no leader": not state.has_leader,
+        "its storage is full or damaged": state.has_storage_fault,
+        "it has not caught up with the leader": state.last_contact > MAX_LAG,
+        "it has no vote yet": state.raft_id not in place,
+        "the servers do not know its present address yet": not (is_recorded and state.is_known),
+        "the other servers do not reach it by gossip": not (state.is_reached or is_alone),
+        "the dead server that it replaces is still a voter": state.awaits_removal
+        and not state.is_read_replica,
+    }
+    return next((reason for reason, holds in reasons.items() if holds), "")

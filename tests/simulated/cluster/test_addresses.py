@@ -1,0 +1,274 @@
+"""An agent keeps its place when its address changes, and a clone does not take it."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from support.managed import Managed, start_enrolled
+from support.polling import eventually
+from support.simulated_cluster import NO_LEADER, simulated
+
+FOLLOWS_WITHIN = 5.0
+SEEDS = pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
+DENY = {"acl.enabled": True, "acl.default_policy": "deny", "acl.tokens.initial_management": "root"}
+
+
+def addresses_of(cluster, name):
+    """Every address that the other agents have for ``name`` in gossip, Raft and the catalog."""
+    found = set()
+    for other, agent in cluster.agents.items():
+        if agent.config.node_name == name:
+            continue
+        member = agent.cluster.pool.member(name)
+        found.add(member and member.status.name == "ALIVE" and member.address)
+        if other in cluster.servers:
+            node, raft = agent.server.machine.state.nodes.rows.get(name), agent.server.raft
+            found.add(node and node.address)
+            if member and (raft_id := int(member.tags.get("raft_id", 0))):
+                for address in (raft.address_of(raft_id), raft.configuration.address(raft_id)):
+                    found.add(address and address.rpartition(":")[0])
+    return found
+
+
+async def until_followed(cluster, name, *, at=None, within=FOLLOWS_WITHIN):
+    expected = {cluster.world.host(at or name).address}
+    with suppress(AssertionError):
+        await eventually(lambda: addresses_of(cluster, name) == expected, within=within)
+    assert addresses_of(cluster, name) == expected
+
+
+async def stays(cluster, name, *, at, seconds):
+    for _ in range(seconds * 4):
+        assert addresses_of(cluster, name) == {cluster.world.host(at).address}
+        await asyncio.sleep(0.25)
+
+
+async def add_clients(cluster, *names):
+    for name in names:
+        await cluster.start_client(name)
+    for name in cluster.agents:
+        await until_followed(cluster, name, within=30)
+
+
+@asynccontextmanager
+async def writer(cluster, through):
+    """Writes through an agent all the time. No write may take longer than two seconds."""
+
+    async def write():
+        while True:
+            async with asyncio.timeout(2.0):
+                await eventually(lambda: cluster.writes(through), interval=0.05)
+            await asyncio.sleep(0.1)
+
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(write())
+        yield
+        task.cancel()
+
+
+@SEEDS
+@simulated(3)
+async def test_a_rolling_restart_at_new_addresses_fails_no_write(cluster, seed):
+    await add_clients(cluster, "c")
+    async with writer(cluster, "c"):
+        for name in cluster.names:
+            await cluster.move(name)
+            await asyncio.gather(
+                until_followed(cluster, name), cluster.until_ready(within=FOLLOWS_WITHIN)
+            )
+
+
+@SEEDS
+@simulated(3)
+async def test_each_server_may_restart_at_a_new_address_once_all_are_ready(cluster, seed):
+    await add_clients(cluster, "c")
+    async with writer(cluster, "c"):
+        for name in cluster.names * 2:
+            await cluster.move(name)
+            await cluster.until_ready(*cluster.names, within=FOLLOWS_WITHIN)
+
+
+@SEEDS
+@pytest.mark.parametrize("addresses", ["new", "rotated"])
+@simulated()
+async def test_all_servers_may_restart_at_other_addresses_at_once(cluster, world, seed, addresses):
+    world.aliases["servers"] = ["s0", "s1", "s2"]
+    await cluster.form(3, retry_join=["servers"], retry_interval=None)
+    await add_clients(cluster, "c")
+    assert await cluster.writes("c", "before")
+    await asyncio.sleep(1.0)  # until the servers have stored their members
+    cluster.crash(*cluster.names)
+    former = [world.readdress(name) for name in cluster.names]
+    if addresses == "rotated":
+        for name, address in zip(cluster.names, [*former[1:], former[0]], strict=True):
+            world.readdress(name, address)
+    else:
+        world.aliases["servers"][:0] = former  # DNS still has them
+
+    for name in cluster.names:
+        await cluster.start(name)
+
+    await cluster.until_ready(within=10.0)
+    assert await cluster.get("c", "/v1/kv/before?raw") == 1
+    for name in cluster.names:
+        await until_followed(cluster, name)
+
+
+@simulated(3)
+async def test_a_server_that_moves_restores_the_quorum_while_another_is_down(cluster):
+    await cluster.until_ready()
+    cluster.world.vanish("s0")
+    cluster.agents.pop("s0")
+    await cluster.move("s1")
+    await cluster.until_ready("s1", "s2", within=10.0)
+    assert await cluster.writes("s1")
+
+
+@pytest.mark.parametrize("name", ["s0", "c"])
+@simulated(1, **DENY)
+async def test_the_leader_corrects_the_address_of_an_agent_without_a_token(cluster, name):
+    await cluster.start_client("c", **{"acl.tokens.dns": "root"})
+    await cluster.until_ready()
+    await until_followed(cluster, name)
+    address = (await cluster.move(name)).config.advertise_lan
+
+    async def resolves():
+        answer = await cluster.dns("c", f"{name}.node.consul")
+        return [str(each.rdata) for each in answer.rr] == [address]
+
+    await eventually(resolves, within=FOLLOWS_WITHIN, interval=0.5)
+    await until_followed(cluster, name)
+
+
+@pytest.mark.parametrize("name", ["s1", "c"])
+@simulated(3)
+async def test_an_agent_follows_when_its_address_passes_to_another(cluster, world, name):
+    await add_clients(cluster, "c", "d")
+    former = world.readdress(name)  # under the running agent
+    await asyncio.sleep(1.0)
+    cluster.crash(name)
+    await cluster.move("d", former)
+    await cluster.start(name, **({"server": None, "bootstrap_expect": None} if name == "c" else {}))
+    await asyncio.gather(until_followed(cluster, name), until_followed(cluster, "d"))
+    await stays(cluster, name, at=name, seconds=40)
+
+
+@pytest.mark.parametrize("name", ["s1", "c"])
+@simulated(3)
+async def test_an_agent_is_not_ready_until_its_address_works(cluster, world, name):
+    await add_clients(cluster, "c")
+    agent = await cluster.move(name, late=12.0)
+    for _ in range(11):
+        await asyncio.sleep(1.0)
+        assert agent.host.unready()
+    await asyncio.sleep(1.0)
+    await cluster.until_ready(within=15.0)
+    await until_followed(cluster, name)
+
+
+@simulated(3)
+async def test_a_host_that_keeps_both_addresses_may_advertise_the_other(cluster, world):
+    await cluster.until_ready()
+    await cluster.stop("s1")
+    former = world.readdress("s1")
+    world.crash("s1")
+    world.wire.networks[former] = world.host("s1").network
+    await cluster.start("s1")
+    await until_followed(cluster, "s1")
+
+
+@pytest.mark.parametrize("name", ["s1", "c"])
+@pytest.mark.parametrize("is_cut_from", ["", "s0", "copy"])
+@simulated(3)
+async def test_a_clone_does_not_take_over_from_a_live_original(cluster, world, name, is_cut_from):
+    await add_clients(cluster, "c")
+    if (leader := await cluster.leader()) != "s2":
+        await cluster.servers[leader].raft.hand_over(cluster.servers["s2"].raft.node_id)
+    if is_cut_from:
+        world.host(is_cut_from)
+        world.cut(name, is_cut_from)
+        world.cut(is_cut_from, name)
+    await cluster.clone(name, "copy")
+    await asyncio.sleep(3.0)
+    if is_cut_from == "s0":  # it alone cannot tell
+        world.heal()
+        await asyncio.sleep(FOLLOWS_WITHIN)
+    async with writer(cluster, name):
+        await stays(cluster, name, at=name, seconds=70)
+    assert not await cluster.is_ready("copy")
+    assert await cluster.is_ready(name)
+
+
+@SEEDS
+@simulated(3)
+async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, world, seed):
+    await cluster.until_ready()
+    name = await cluster.leader()
+    world.host("copy")
+    world.partition([name, "client"])
+    await cluster.clone(name, "copy")
+    await until_followed(cluster, name, at="copy", within=10.0)
+    world.heal()
+    await stays(cluster, name, at="copy", seconds=40)
+    assert await cluster.writes("copy")
+    assert not await cluster.is_ready(name)
+
+    cluster.crash("copy")
+    await until_followed(cluster, name, within=60.0)
+    assert await cluster.get(name, "/v1/kv/k?raw") == 1
+
+
+@SEEDS
+@pytest.mark.parametrize("alone", ["leader", "follower"])
+@simulated(3)
+async def test_a_clone_gives_no_quorum_to_the_minority_of_a_partition(cluster, world, seed, alone):
+    await cluster.until_ready()
+    minority = await getattr(cluster, alone)()
+    name, other = (each for each in cluster.names if each != minority)
+    world.host("copy")
+    for near in (minority, "copy"):
+        for far in (name, other):
+            world.cut(near, far)
+            world.cut(far, near)
+    await cluster.clone(name, "copy")
+    for _ in range(6):
+        await asyncio.sleep(3.0)
+        assert await cluster.writes(other)
+        assert await cluster.put(minority, "lost") == NO_LEADER
+    world.heal()
+    await cluster.until_ready(*cluster.names)
+    assert not await cluster.is_ready("copy")
+
+
+@simulated(3)
+async def test_two_servers_that_fell_silent_may_both_return_at_new_addresses(cluster, world):
+    await cluster.until_ready()
+    for name in ("s0", "s1"):
+        world.readdress(name)
+        cluster.crash(name)
+    for name in ("s0", "s1"):
+        await asyncio.sleep(5.0)
+        await cluster.start(name)
+    await cluster.until_ready(within=10.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("server", [False, True])
+@simulated()
+async def test_an_enrolled_host_is_back_at_its_new_address(cluster, world, tmp_path, server):
+    site = await Managed(cluster, tmp_path).form(2 if server else 1)
+    await site.enroll("db", Server=server)
+    await site.until_confirmed()
+    await cluster.until_ready()
+    cluster.crash("db")
+    world.readdress("db")
+
+    began = world.now
+    moved = await start_enrolled(cluster, "db")
+
+    await until_followed(cluster, "db")
+    await cluster.until_ready()
+    assert (await site.response("PUT", "/v1/kv/a", b"1", at="db")).status == 200
+    assert world.now - began < FOLLOWS_WITHIN
+    await asyncio.sleep(150)
+    assert not moved.copy.found.done()
