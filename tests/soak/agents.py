@@ -30,13 +30,14 @@ from soak.simulation import (
     pause_host,
     vanish_host,
 )
+from soak.voters import one_voter_for_each_id
 
 SERVERS = ("s0", "s1", "s2")
 CLIENTS_PER_SERVER = 2
 KEYS = 4
 SECONDS = 15.0
 TIMEOUT = 4.0
-LATER_FAULTS = ("full disk", "slow links", "vanished host", "offset clock")
+LATER_FAULTS = ("full disk", "slow links", "vanished host", "offset clock", "new address")
 
 
 class Life:
@@ -50,6 +51,7 @@ class Life:
         self.history: list[Operation] = []
         self.promised: dict[str, str] = {}
         self.is_over = False
+        self.free_addresses: list[str] = []
         self.reviving = {name: asyncio.Lock() for name in SERVERS}
         # the first seeds are examples in tests: they are to go on meaning what they did
         kinds = [kind for kind in sorted(FAULTS) if seed >= 1_000 or kind not in LATER_FAULTS]
@@ -197,6 +199,17 @@ class Life:
     async def vanish(self) -> None:
         await vanish_host(self, self.victim())
 
+    async def move(self) -> None:
+        """Before or after its crash, a host gets a new address or another's former one."""
+        name, rng, free = self.victim(), self.rng, self.free_addresses
+        address = free.pop() if free and rng.random() < 0.5 else ""
+        if rng.random() < 0.5:
+            async with self.reviving[name]:
+                self.cluster.crash(name)
+        free.append(self.world.readdress(name, address, late=rng.choice((0.0, 0.0, 3.0))))
+        await asyncio.sleep(rng.uniform(0.0, 2.0))
+        await self.revive(name, 0.0)
+
     async def offset_clock(self) -> None:
         self.world.host(self.victim()).clock.wall_error = self.rng.uniform(-3600.0, 3600.0)
 
@@ -251,8 +264,9 @@ class Life:
             for number in range(CLIENTS_PER_SERVER)
         ]
         try:
-            await self.weather()
-            await self.settle()
+            async with one_voter_for_each_id(self.cluster):
+                await self.weather()
+                await self.settle()
             self.is_over = True
             await asyncio.wait(clients, timeout=60.0)
             for client in clients:
@@ -277,6 +291,7 @@ FAULTS: dict[str, Callable[[Life], Awaitable[None]]] = {
     "slow network": Life.slow_network,
     "slow links": Life.slow_links,
     "vanished host": Life.vanish,
+    "new address": Life.move,
     "offset clock": Life.offset_clock,
     "slow disk": Life.slow_disk,
     "full disk": Life.full_disk,

@@ -70,7 +70,8 @@ class Watch:
         self.latest = None
         """The JSON of the last successful response."""
 
-    async def run(self):
+    async def run(self, after=0.0):
+        await asyncio.sleep(after)
         index = 0
         while True:
             separator = "&" if "?" in self.path else "?"

@@ -310,12 +310,71 @@ async def two_reboots(incident):
     await site.launch(leader)
 
 
+# -- addresses ------------------------------------------------------------------------------------
+
+
+async def new_address(incident):
+    """An agent restarts at a new address. That may have come while it ran, or come late."""
+    name, rng = incident.victim(), incident.rng
+    incident.readdress(name, late=rng.choice((0.0, 0.0, 12.0)))
+    await asyncio.sleep(rng.choice((0.0, 2.0, 15.0)))
+    await incident.reboot(name)
+    await incident.pause(0.0, 12.0)
+
+
+async def swapped_addresses(incident):
+    """Some agents stop, and each starts at a new address or the former one of another."""
+    site, rng = incident.site, incident.rng
+    names = rng.choice((site.servers, site.names, rng.sample(site.names, 2)))
+    for name in names:
+        incident.kill(name)
+    free = [incident.readdress(name) for name in names]
+    rng.shuffle(free)
+    for name, address in zip(names, free, strict=True):
+        if rng.random() < 0.6:
+            incident.readdress(name, address)
+    for name in names:
+        await incident.pause(0.0, 1.0)
+        await site.launch(name)
+
+
+async def clone(incident):
+    """A copy of a server's disk starts. The original may be cut off, alone or with a quorum."""
+    site, world, rng = incident.site, incident.world, incident.rng
+    await site.cluster.until_ready(*site.servers)
+    original, *others = rng.sample(site.servers, len(site.servers))
+    copy = world.host(f"copy{len(world.hosts)}")
+    copy.disk.restore(world.host(original).disk.backup())
+    await write_some(incident, original)
+    far = rng.choice(([], [original], [original, others[0]]))
+    for near in (*site.names, copy.name):
+        for name in far if near not in far else ():
+            world.cut(near, name)
+            world.cut(name, near)
+    await incident.pause(0.0, 1.0)
+    await site.cluster.start(copy.name, **site.settings(original) | {"node_name": original})
+    await incident.pause(4.0, 20.0)
+    world.heal()
+    await incident.pause(0.0, 10.0)
+    incident.kill(copy.name)
+    await site.cluster.until_ready(*site.servers, within=120.0)
+
+
 ORDINARY = (crash, partition)
 
 OVERLAPPING = (mistaken_join, client_of_both, restore, no_descriptors, clock_jump, fast_restarts)
 """An ordinary fault strikes while one of these lasts."""
 
-EXCLUSIVE = (old_server, rolled_back_follower, rolled_back_quorum, two_reboots, lost_link)
+EXCLUSIVE = (
+    old_server,
+    rolled_back_follower,
+    rolled_back_quorum,
+    two_reboots,
+    lost_link,
+    new_address,
+    swapped_addresses,
+    clone,
+)
 """These use up the cluster's fault tolerance, so an ordinary fault comes before or after them."""
 
 FAULTS = OVERLAPPING + EXCLUSIVE

@@ -38,7 +38,7 @@ class Incident:
         """Each agent and service of which a leaf was requested."""
         self.rollbacks = []
         """The spans of time in which writes were stored on a directory that was rolled back."""
-        self.tasks = []
+        self.tasks = {}
         self._reboots = defaultdict(asyncio.Lock)
 
     async def set_up(self):
@@ -57,9 +57,19 @@ class Incident:
                 self.watch(name, path)
             self.watch(name, f"{LEAF_PATH}shop-web")
 
-    def watch(self, name, path):
+    def watch(self, name, path, *, after=0.0):
+        if (earlier := self.tasks.get((name, path))) is not None:
+            earlier.cancel()
         watch = self.watches[name, path] = Watch(self.site.api(name, "shop"), path)
-        self.tasks.append(asyncio.create_task(watch.run()))
+        self.tasks[name, path] = asyncio.create_task(watch.run(after))
+
+    def readdress(self, name, address="", *, late=0.0):
+        """Change a host's address, and move its watches there; return its former address."""
+        former = self.world.readdress(name, address, late=late)
+        for agent, path in list(self.watches):
+            if agent == name:
+                self.watch(name, path, after=late and late + 0.1)
+        return former
 
     async def set_markers(self, value):
         api = self.site.api("c0", "shop")

@@ -60,7 +60,7 @@ class Recovery:
         await self.all_pass({"the agents' own state": self.read_expected})
         checks = (
             self.members, self.write, self.key_reads, self.catalog_reads, self.dns, self.leaves,
-            self.watches, self.stored_keys,
+            self.watches, self.stored_keys, self.readiness,
         )  # fmt: skip
         await self.all_pass(
             {"voters": self.voters}
@@ -108,11 +108,20 @@ class Recovery:
         found = await self.site.api("s0").get("/v1/operator/raft/configuration")
         peers = sorted((each["Node"], each["Voter"]) for each in found["Servers"])
         expect(peers, [(name, True) for name in self.site.servers])
+        for each in found["Servers"]:
+            expect(each["Address"], "{}:{}".format(*self.site.address(each["Node"], "server")))
+
+    async def readiness(self, name):
+        expect((await self.site.api(name, None).request("GET", "/v1/lictor/ready")).text, "ready")
 
     async def members(self, name):
         members = await self.site.api(name).get("/v1/agent/members")
         alive = {each["Name"] for each in members if each["Status"] == 1}
         expect(alive & set(self.site.names), set(self.site.names))
+        addresses = {each: self.site.address(each)[0] for each in self.site.names}
+        expect({it["Name"]: it["Addr"] for it in members if it["Name"] in addresses}, addresses)
+        nodes = await self.site.api(name).get("/v1/catalog/nodes")
+        expect({it["Node"]: it["Address"] for it in nodes if it["Node"] in addresses}, addresses)
         servers = sorted(each["Name"] for each in members if each["Tags"]["role"] == "consul")
         expect(tuple(servers), self.site.servers)
 

@@ -10,6 +10,7 @@ import structlog
 from lictor.raft.simulation.world import World
 from soak.invariants import hold
 from soak.simulation import Story
+from soak.voters import one_voter_for_each_id
 
 from .faults import EXCLUSIVE, FAULTS, ORDINARY
 from .incident import Incident
@@ -83,19 +84,20 @@ async def play(incident, story):
     writing = asyncio.create_task(incident.writer.run())
     await asyncio.sleep(1.0)
     faults = [rng.choice(FAULTS)] if rng.random() < SECOND_FAULT else []
-    for fault in (*faults, main_fault(story.seed)):
-        ordinary = rng.choice(ORDINARY)
-        if fault in EXCLUSIVE:
-            for each in rng.sample((fault, ordinary), 2):
-                await inject(each)
-        else:
-            await asyncio.gather(inject(fault), inject(ordinary, rng.uniform(0.0, 2.0)))
+    async with one_voter_for_each_id(incident.site.cluster):
+        for fault in (*faults, main_fault(story.seed)):
+            ordinary = rng.choice(ORDINARY)
+            if fault in EXCLUSIVE:
+                for each in rng.sample((fault, ordinary), 2):
+                    await inject(each)
+            else:
+                await asyncio.gather(inject(fault), inject(ordinary, rng.uniform(0.0, 2.0)))
     if writing.done():
         writing.result()
     writing.cancel()
     await Recovery(incident).verify()
     incident.log.add("fault", "recovered")
-    for task in incident.tasks:
+    for task in incident.tasks.values():
         if task.done():
             task.result()
 
