@@ -175,8 +175,9 @@ def test_an_empty_file_of_rules_gets_a_warning(run):
     assert "has no rules" in run("policy", "\n")[0].stderr
 
 
-def test_an_empty_token_file_is_pointed_out(lictor, agent, tmp_path):
-    agent.answers["PUT /v1/kv/a"] = True
+@pytest.mark.parametrize("status", [200, 403])
+def test_an_empty_token_file_is_pointed_out_once(lictor, agent, reply, tmp_path, status):
+    agent.answers["PUT /v1/kv/a"] = reply(status, b"true")
     (tmp_path / "token").write_text("\n")
     outcome = lictor("kv", "put", f"-token-file={tmp_path / 'token'}", "a", "1")
-    assert (outcome.code, outcome.stderr.count("is empty")) == (0, 1)
+    assert (outcome.code, outcome.stderr.count("so it is ignored")) == (int(status != 200), 1)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -80,10 +81,14 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
             reason = open_error(error, self.token_file)
             raise BadConnectionSettings(f"the token file is unusable: {reason}") from error
         if not secret:  # as after a failed `command > file`; the other token may grant far more
-            sys.stderr.write(
-                f"Warning: the token file {self.token_file!r} is empty, so it is ignored\n"
-            )
+            _warn_of_empty(self.token_file)
         return secret or self.token
+
+
+@lru_cache(maxsize=16)
+def _warn_of_empty(path: str) -> None:
+    """Warn once, because a long-running process reads the file again for each denied request."""
+    sys.stderr.write(f"Warning: the token file {path!r} is empty, so it is ignored\n")
 
 
 def variable(name: str, environment: Mapping[str, str] | None = None) -> str:
