@@ -47,7 +47,7 @@ report lictor-docker-mesh critical ""
 gateway=$(echo "${LICTOR_NET:-}" | { IFS=. read -r a b c; printf '..%02X%02X%02X' "${c:-0}" "${b:-0}" "${a:-0}"; })
 if grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:space:]]$gateway" /proc/net/route; then
     report lictor-docker-mesh-route warning "lictor: the UI's port leads through the applications' network, where they can read \
-a browser's token: give the network admin-lictor enable_ipv6 too"
+a browser's token: give the network admin-lictor IPv6 too"
 fi
 
 policy() {

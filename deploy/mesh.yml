@@ -33,6 +33,7 @@ services:
     healthcheck: # `up --wait` fails while a labelled container is open
       test: [CMD, python3, -IS, /usr/src/lictor/deploy/mesh-ready.py]
       interval: 5s
+      retries: 1
       start_period: 30s
     depends_on: [lictor]
 

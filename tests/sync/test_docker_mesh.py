@@ -370,11 +370,21 @@ def test_a_sidecar_that_does_not_close_the_ports_is_a_gap(engine, output, at_onc
     assert engine.gaps() == []
 
 
-def test_a_labelled_container_that_no_sync_claims_is_a_gap(engine):
-    engine.apps = [app("web-1", project="blog")]
+@pytest.mark.parametrize(
+    ("key", "gaps"),
+    [("lictor.mseh", 1), ("Lictor.Mesh", 1), ("lictor_mesh", 1), ("lictor.check", 0), ("mesh", 0)],
+)
+def test_a_misspelled_label_is_a_gap(key, gaps):
+    entry = msgspec.convert(container("web", labels={key: "tcp"}), Container)
+    assert len(desired(entry).gaps) == gaps
+
+
+@pytest.mark.parametrize("place", [{"project": "blog"}, {"at": "b:2", "by_compose": False}])
+def test_a_labelled_container_that_no_sync_claims_is_a_gap(engine, place):
+    engine.apps = [app("web-1", **place)]
     engine.sync()
     engine.time = 10
-    assert engine.gaps() == ["web"]
+    assert (engine.gaps(), engine.mesh.status.is_closed) == (["web"], True)
     joined = {"HostConfig": {"NetworkMode": "container:x"}}
     engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
     assert engine.gaps() == []
@@ -392,3 +402,5 @@ def test_a_sync_reports_before_it_has_reached_its_engine(engine):
     report.send(AgentState({}, {first["ID"]: Check("warning")}, ""), [])
     client.agent.deregister.assert_called_once_with(first["ID"])
     assert client.http.put.call_args.kwargs["body"]["Check"]["Status"] == "passing"
+    report.stop()
+    assert client.agent.update_check.call_args.args[1] == "critical"

@@ -96,8 +96,14 @@ class Engine:
         ) as error:
             self.close()
             self._require_live_socket()
+            if self.address.startswith("/") and os.path.isdir(self.address):  # noqa: PTH112 - never raises
+                cause = (
+                    "it is a folder, so the host has no socket at the path that is mounted there"
+                )
+            else:
+                cause = _cause(error)
             status = getattr(error, "status_code", 0)
-            raise EngineError(status, f"Docker at {self.address}: {_cause(error)}") from error
+            raise EngineError(status, f"Docker at {self.address}: {cause}") from error
 
     def _require_live_socket(self) -> None:
         """Raise DeadSocket if no retry can help: a mount keeps the file that it began with."""

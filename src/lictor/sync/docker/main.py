@@ -51,6 +51,8 @@ def run_docker_sync(
 
         def new_worker(client: Client) -> Worker:
             report = MeshReport(client, mesh, now) if mesh else None
+            if report:
+                stack.callback(report.stop)
             return Worker(client, observer, options, now, report)
 
         if dry_run:

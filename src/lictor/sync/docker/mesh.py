@@ -43,6 +43,8 @@ class Status(NamedTuple):
     proxies: Mapping[str, str]
     problems: list[Problem]
     gaps: Sequence[Gap] = ()
+    is_closed: bool = False
+    """Whether the only ``gaps`` are containers of other projects."""
 
 
 class _Change(NamedTuple):
@@ -155,16 +157,19 @@ class Mesh:
         if image is None:
             gaps.append(Gap(SYNC, ALL, str(no_image(template.image_name))))
             errors = dict.fromkeys(configs.keys() - current.keys(), gaps[-1].cause)
-        labelled = [it for it in listing.containers if it.id in desired.settings] + desired.guests
-        unclaimed = (it for it in labelled if it.name + SUFFIX not in foreign)
-        gaps += self._gaps.of(unclaimed, current, errors)
+        own = (it for it in listing.containers if it.id in desired.settings)
+        gaps += self._gaps.of(
+            (it for it in own if it.name + SUFFIX not in foreign), current, errors
+        )
+        is_closed = not gaps
+        gaps += self._gaps.unclaimed(it for it in desired.others if it.name + SUFFIX not in foreign)
         failed = {name.removesuffix(SUFFIX): it for name, it in errors.items()}
         problems += (Problem(it, failed[it]) for it in failed.keys() - {it.subject for it in gaps})
         problems += [Problem(SYNC, self._folder_error)] if self._folder_error else []
         names = {it.id: it.name for it in listing.containers}
         proxies = {it.proxy_id: names[id_] for id_, it in desired.settings.items() if it.name}
         self._table = desired.table
-        self.status = Status(began, template.owner, proxies, problems, gaps)
+        self.status = Status(began, template.owner, proxies, problems, gaps, is_closed)
         return changes
 
     def _read_images(self, listing: Listing) -> None:

@@ -29,6 +29,7 @@ class Gaps:
         self._engine, self._wall = engine, wall
         self._states: dict[tuple[str, ...], _Open | None] = {}
         """By the start of a container. ``None`` once it is closed, since the rules then stay."""
+        self._unclaimed_since: dict[str, float] = {}
 
     def of(
         self,
@@ -50,10 +51,17 @@ class Gaps:
             if cause or now > state.since + CLOSE_TIME:
                 logs = command_line("docker logs {}", name)
                 unseen = f"its sidecar has not closed the ports: see `{logs}`"
-                unclaimed = "no sync keeps a sidecar for it: check its Compose project"
-                gaps.append(gap_of(each, cause or (unseen if name in sidecars else unclaimed)))
+                ended = "its sidecar keeps ending: check that the sidecars' image is Lictor's"
+                gaps.append(gap_of(each, cause or (unseen if name in sidecars else ended)))
         self._states = states
         return gaps
+
+    def unclaimed(self, containers: Iterable[Container]) -> list[Gap]:
+        """The gaps of ``containers``, which are left to another sync and have no sidecar."""
+        now, listed = self._wall(), {it.id: it for it in containers}
+        since = self._unclaimed_since = {it: self._unclaimed_since.get(it, now) for it in listed}
+        cause = "it is outside this sync's project, and no other sync has given it a sidecar"
+        return [gap_of(listed[id_], cause) for id_, at in since.items() if now > at + CLOSE_TIME]
 
     def _output(self, sidecar: Container, now: float) -> str:
         """A sidecar that cannot close the ports ends after :data:`LOG_TIME`."""

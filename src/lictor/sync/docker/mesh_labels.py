@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from difflib import get_close_matches
 from ipaddress import ip_address
 from typing import Final
 
@@ -27,6 +28,12 @@ def shared_network(container: Container) -> str:
     if mode.startswith("container:"):
         return f"it shares another container's network: give {MESH} to that one"
     return ""
+
+
+def misspelled(container: Container) -> str:
+    """A label that was probably meant to be ``lictor.mesh``; empty if there is none."""
+    keys = (key for key, value in (container.labels or {}).items() if value.lower() in PROTOCOLS)
+    return next((it for it in keys if get_close_matches(it.lower(), [MESH], cutoff=0.85)), "")
 
 
 def as_created(container: Container, image: Mapping[str, str]) -> Container:

@@ -68,17 +68,19 @@ class Sidecars:
         self.problems: list[Problem] = []
         self.gaps: list[Gap] = []
         """The containers that can have no sidecar."""
-        self.guests: list[Container] = []
-        """The labelled containers of other projects in this sync's network."""
+        self.others: list[Container] = []
+        """The labelled containers that are left to another sync."""
         for each in listing.containers:
             if labels.MESH not in each.own_labels:
+                if options.covers(each) and (key := mesh_labels.misspelled(each)):
+                    self.gaps.append(gap_of(each, f"its label {key!r} is not {labels.MESH}"))
                 continue
             image = images.get(each.image_id)
             try:
                 if options.covers(mesh_labels.as_created(each, image or {})):
                     self._add(each, image, options)
-                elif options.network in each.networks and not _is_ignored(each, image):
-                    self.guests.append(each)
+                elif not _is_ignored(each, image):
+                    self.others.append(each)
             except Unusable as error:
                 self._refuse(each, str(error))
         named = [(self._containers[id_], it.name) for id_, it in self.settings.items() if it.name]

@@ -6,9 +6,10 @@ A sidecar registers itself, so traffic does not depend on the sync.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final, Literal
 
-from lictor.client import Client, PermissionDenied
+from lictor.client import AgentError, Client, PermissionDenied
 from lictor.client.core.registration import REGISTER
 from lictor.connect.intentions.gaps import ALL, SYNC, Gap
 from lictor.connect.records import DOCKER_MESH_SERVICE
@@ -38,10 +39,22 @@ class MeshReport:
 
     def gaps(self) -> list[Gap]:
         """Where a label has no effect now."""
-        status, failure = self.mesh.status, self.mesh.failure
-        if not failure and self._now() > status.at + TTL:
-            failure = "the engine has not listed its containers"
-        return [Gap(SYNC, ALL, failure)] if failure else sorted(status.gaps)
+        failure = self._failure()
+        return [Gap(SYNC, ALL, failure)] if failure else list(self.mesh.status.gaps)
+
+    def is_closed(self) -> bool:
+        """Whether every label that this sync is responsible for has its effect."""
+        return self.mesh.status.is_closed and not self._failure()
+
+    def _failure(self) -> str:
+        is_late = self._now() > self.mesh.status.at + TTL
+        return self.mesh.failure or ("the engine has not listed its containers" if is_late else "")
+
+    def stop(self) -> None:
+        """Report at once that containers get no sidecars any more."""
+        if self._registered is not None:
+            with suppress(AgentError):  # the check then expires
+                self._client.agent.update_check(self._registered[0], "critical", output="Stopped.")
 
     def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
         """``agent`` must be older than the mesh's status. Raises AgentError.
@@ -62,7 +75,7 @@ class MeshReport:
                 problems.append(Problem(it.container, reason))
         problems = [*(Problem(it.subject, it.reason) for it in self.gaps()), *sorted(problems)]
         try:
-            if now < status.at + TTL and not self.mesh.failure:
+            if not self._failure():
                 for id_ in self._obsolete(agent, status):
                     self._client.agent.deregister(id_)
             self._update_check(agent, status.owner, problems[:MAX_PROBLEMS])

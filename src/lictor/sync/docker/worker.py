@@ -93,10 +93,10 @@ class Worker:
     def _report_mesh(self, agent: AgentState, problems: list[Problem]) -> list[Problem]:
         if self._mesh is None:
             return problems
-        if gaps := self._mesh.gaps():
-            self.health.failed(CLOSE, SyncError(gaps[0].cause), now=self._now())
-        else:
+        if self._mesh.is_closed():
             self.health.succeeded(CLOSE)
+        else:
+            self.health.failed(CLOSE, SyncError("a container is open"), now=self._now())
         return self._mesh.send(agent, problems)
 
     def dry_run(self) -> list[str]:
