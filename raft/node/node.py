@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
+from math import inf
 from typing import NoReturn
 
 import structlog
@@ -58,12 +59,11 @@ MAX_DISK_WAIT = 0.25
 """Seconds of a follower's write after which a read that is not patient stops waiting for it."""
 INTRODUCED_LIMIT = 256
 """Addresses remembered besides those of the configuration; the oldest is evicted first."""
-ABSTENTION = 4
-MAX_ABSTENTION = 3.0
-"""Election timeouts, and at most seconds, for which a member that has moved stays out of elections.
+ABSTENTION = 2.5
+"""Election timeouts after its first message for which a member that has moved does not vote.
 
 It may be a clone that lacks entries which its original has acknowledged. So the others get time to
-elect a leader without it, or to refuse it.
+elect a leader without it.
 """
 ELECTION_MESSAGES = (PreVote, PreVoteReply, RequestVote, RequestVoteReply)
 
@@ -96,7 +96,7 @@ class Node:
         )
         self._introduced: LRUMap[int, str] = LRUMap(INTRODUCED_LIMIT)
         """The current address of each member. The configuration has it only after a commit."""
-        self._abstains_until = 0.0
+        self._abstains_until = inf if config.address else 0.0
         self._is_handing_over = False
         self._is_closed = False
         self._started: Driver | None = None
@@ -133,8 +133,6 @@ class Node:
         self._export_gauges()
         if self._config.address:
             self.introduce(self.node_id, self._config.address)
-            abstention = min(ABSTENTION * self._config.election_timeout, MAX_ABSTENTION)
-            self._abstains_until = self._clock.now() + abstention
         if self._transport is not None:
             self._transport.attach(self)
         with self._leader_state.awaiting(held=True) as leads:
@@ -436,11 +434,17 @@ class Node:
     def step(self, messages: Iterable[AnyMessage]) -> None:
         """Receive messages from peers, in order."""
         if self._abstains_until:
-            if self._clock.now() >= self._abstains_until:
-                self._abstains_until = 0.0
-            elif self.configuration.address(self.node_id) not in (None, self._config.address):
-                messages = [each for each in messages if not isinstance(each, ELECTION_MESSAGES)]
+            messages = self._unless_abstaining(messages)
         self._driver.step(messages)
+
+    def _unless_abstaining(self, messages: Iterable[AnyMessage]) -> Iterable[AnyMessage]:
+        now, config = self._clock.now(), self._config
+        until = min(self._abstains_until, now + ABSTENTION * config.election_timeout)
+        if now >= until or self.configuration.address(self.node_id) in (None, config.address):
+            self._abstains_until = 0.0
+            return messages
+        self._abstains_until = until
+        return [each for each in messages if not isinstance(each, ELECTION_MESSAGES)]
 
     def refusal(self, member: int, cluster_id: int) -> str:
         """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not.

@@ -15,9 +15,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -30,8 +28,8 @@ from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
-from lictor.runtime.tls import describe_tls_error
 
+from .dialer import PROBE, Dialer
 from .frames import (
     MESSAGE,
     Control,
@@ -44,7 +42,7 @@ from .frames import (
     decode_control,
     message_frame,
 )
-from .handshake import Handshake, OutboundHandshake, Rejected
+from .handshake import Handshake, Rejected
 from .interfaces import ClusterMember, ConfiguredMember, Receiver
 from .moves import NOT_MOVED, Moves
 from .send_queue import SendQueue
@@ -64,12 +62,6 @@ PEERS_LIMIT = 128
 """Peers with established inbound streams; further peers are rejected."""
 LINKS_LIMIT = 256
 """Peers with a send queue; one more evicts the oldest that is not connected."""
-CONNECT_TIMEOUT = 2.0
-PROBE_TIMEOUT = 1.0
-"""Seconds that a member has to answer at its address, while a handshake from another one waits."""
-PROBE = "not "
-"""Begins the address in a probe's handshake, whose sender is 0. A member that advertises the rest
-of it refuses: a host may answer at both its former and its present address."""
 RETRY_DELAYS = (0.05, 2.0)
 """First and longest pause between two attempts to connect, in seconds."""
 
@@ -116,6 +108,7 @@ class PeerTransport:
         """Accepted streams of each peer, oldest first."""
         self._streams: dict[Stream, None] = {}
         """Ordered, like the tasks, so that a simulation closes them in a repeatable order."""
+        self._dialer = Dialer(runtime, greeter, self._arrivals.refusals, self._streams)
         self._tasks = TaskSet()
         self._closed = False
         self._moves = Moves(self._configuration, self._address_of, self._probe)
@@ -216,14 +209,9 @@ class PeerTransport:
             self._greet(peer)
 
     async def _probe(self, member: int, address: str, other: str) -> bool:
-        """Whether ``member`` answers at ``address``, and does not advertise ``other``."""
-        began, stream = self._clock.now(), None
-        opening = self._handshake.open(to=member, address=PROBE + other)
-        with suppress(TimeoutError):
-            async with self._clock.timeout(PROBE_TIMEOUT):
-                stream = await self._dial(address, opening, asyncio.Event())
-        if stream is not None:
-            stream.close()
+        """As the dialer's probe. Bytes that arrive from ``address`` meanwhile also count."""
+        began = self._clock.now()
+        if await self._dialer.probe(member, address, other):
             return True
         streams = self._established.get(member, ())
         return any(each.address == address and each.read_at > began for each in streams)
@@ -314,88 +302,20 @@ class PeerTransport:
         if receiver is None or address is None:
             return None
         opening = self._handshake.open(sender=receiver.node_id, to=peer, address=self._address)
-        return await self._dial(address, opening, lost, on_frames)
-
-    async def _dial(
-        self,
-        address: str,
-        opening: OutboundHandshake,
-        lost: asyncio.Event,
-        on_frames: Callable[[Stream, Frames], None] | None = None,
-    ) -> Stream | None:
-        host, _, port = address.rpartition(":")
-        peer = opening.hello.to
-        answered = asyncio.Event()
-
-        def frames(stream: Stream, received: Frames) -> None:
-            if not stream.established and self._on_answer(stream, opening, received.pop(0)):
-                answered.set()
-            if received and stream.established and on_frames is not None:
-                on_frames(stream, received)
-
-        def gone(stream: Stream) -> None:
-            stream.established = False
-            self._streams.pop(stream, None)
-            lost.set()
-            answered.set()
-
         try:
-            _, stream = await self._network.connect_stream(
-                lambda: Stream(frames, gone, now=self._clock.now),
-                host.strip("[]"),
-                int(port),
-                timeout=CONNECT_TIMEOUT,
-            )
-        except (OSError, ValueError) as error:  # ValueError: an invalid address
-            self._log_tls_failure(peer, error)
-            if isinstance(error, ConnectionRefusedError) and address == self._address_of(peer):
+            stream = await self._dialer.open(address, opening, lost, on_frames)
+        except Rejected as error:
+            if NOT_MOVED in str(error):
+                self._moves.refused_by.add(peer)
+            return None
+        except OSError as error:
+            if isinstance(error, ConnectionRefusedError):
                 self._moves.ended(peer)
             return None
-        self._streams[stream] = None
-        stream.peer = peer
-        stream.send(control_frame(opening.hello))
-        try:
-            await self._clock.wait(answered, until=self._clock.now() + CONNECT_TIMEOUT)
-        finally:
-            if not stream.established:
-                self._log_tls_failure(peer, stream.error)
-                stream.close()
-        return stream if stream.established else None
-
-    def _log_tls_failure(self, peer: int, error: Exception | None) -> None:
-        """Log a TLS failure, the only connection error that needs an operator."""
-        if isinstance(error, ssl.SSLError):
-            where = f"member {peer:x}"
-            self._arrivals.refusals.report(
-                "stream not opened", where, Reason.TLS, describe_tls_error(error)
-            )
-
-    def _on_answer(
-        self, stream: Stream, opening: OutboundHandshake, answer: tuple[int, bytes]
-    ) -> bool:
-        """Continue the handshake; return whether it is over."""
-        where = f"member {stream.peer:x}"
-        try:
-            reply = opening.answer(decode_control(*answer))
-        except (Rejected, MalformedMessage) as error:
-            reason = error.reason if isinstance(error, Rejected) else Reason.MALFORMED
-            if opening.hello.sender:
-                self._arrivals.refusals.report("stream not opened", where, reason, str(error))
-            if NOT_MOVED in str(error):
-                self._moves.refused_by.add(stream.peer)
-            stream.close()
-            return True
-        if reply is not None:
-            stream.send(control_frame(reply))
-            return False
-        stream.establish(stream.peer)
-        if not opening.hello.sender:
-            return True
-        self._arrivals.refusals.forget(where)
-        self._moves.refused_by.discard(stream.peer)
+        self._moves.refused_by.discard(peer)
         if opening.version > 1 and self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
-        return True
+        return stream
 
     # -- receiving -----------------------------------------------------------------------------
 

@@ -11,24 +11,38 @@ IN_CONTACT = 0.5
 
 
 def check_voters(cluster):
-    """No configuration has a node twice, and only one process of a Raft ID takes part."""
-    active = {}
+    """No configuration has a node twice, and no server listens to two addresses of one ID.
+
+    Returns the pairs of servers with one ID that are both in contact.
+    """
+    active, twins = {}, set()
     for name, server in cluster.servers.items():
         raft, configuration = server.raft, server.raft.configuration
         nodes = list(filter(None, map(configuration.name, configuration.all_voters)))
         hold(len(nodes) == len(set(nodes)), "a node ID votes twice", name, configuration)
-        if raft.last_contact() < IN_CONTACT:
-            twin = active.setdefault(raft.node_id, name)
-            hold(twin == name, "two servers with one ID take part", name, twin)
+        for streams in raft._transport._established.values():
+            addresses = {each.address for each in streams if each.established}
+            hold(len(addresses) <= 1, "one ID is heard at two addresses", name, addresses)
+        if raft.last_contact() < IN_CONTACT and active.setdefault(raft.node_id, name) != name:
+            twins.add((active[raft.node_id], name))
+    return twins
 
 
 @asynccontextmanager
 async def one_voter_for_each_id(cluster):
-    """Check the voters throughout the block."""
+    """Check the voters throughout the block.
+
+    When a link heals, a replaced server still gets the heartbeats that waited for it, and seems to
+    be in contact once more. So the contact of two servers with one ID must outlast that.
+    """
 
     async def watch():
+        since = {}
         while True:
-            check_voters(cluster)
+            now = cluster.world.now
+            since = {twins: since.get(twins, now) for twins in check_voters(cluster)}
+            lasting = [twins for twins, at in since.items() if now > at + IN_CONTACT + INTERVAL]
+            hold(not lasting, "two servers with one ID take part", lasting)
             await asyncio.sleep(INTERVAL)
 
     task = asyncio.create_task(watch())

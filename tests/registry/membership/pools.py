@@ -73,7 +73,7 @@ class SimulatedPool:
         return self.nodes[name]
 
     def add(self, name: str, tags: dict[str, str] | None = None) -> Node:
-        number = len(self.nodes) + 1
+        number = len(self._by_address) + 1
         serf = Serf(
             self.config,
             Random(self.rng.getrandbits(64)),

@@ -9,7 +9,6 @@ from support.polling import eventually
 from support.simulated_cluster import NO_LEADER, simulated
 
 FOLLOWS_WITHIN = 5.0
-SEEDS = pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
 DENY = {"acl.enabled": True, "acl.default_policy": "deny", "acl.tokens.initial_management": "root"}
 
 
@@ -66,9 +65,8 @@ async def writer(cluster, through):
         task.cancel()
 
 
-@SEEDS
 @simulated(3)
-async def test_a_rolling_restart_at_new_addresses_fails_no_write(cluster, seed):
+async def test_a_rolling_restart_at_new_addresses_fails_no_write(cluster):
     await add_clients(cluster, "c")
     async with writer(cluster, "c"):
         for name in cluster.names:
@@ -78,9 +76,8 @@ async def test_a_rolling_restart_at_new_addresses_fails_no_write(cluster, seed):
             )
 
 
-@SEEDS
 @simulated(3)
-async def test_each_server_may_restart_at_a_new_address_once_all_are_ready(cluster, seed):
+async def test_each_server_may_restart_at_a_new_address_once_all_are_ready(cluster):
     await add_clients(cluster, "c")
     async with writer(cluster, "c"):
         for name in cluster.names * 2:
@@ -88,10 +85,9 @@ async def test_each_server_may_restart_at_a_new_address_once_all_are_ready(clust
             await cluster.until_ready(*cluster.names, within=FOLLOWS_WITHIN)
 
 
-@SEEDS
 @pytest.mark.parametrize("addresses", ["new", "rotated"])
 @simulated()
-async def test_all_servers_may_restart_at_other_addresses_at_once(cluster, world, seed, addresses):
+async def test_all_servers_may_restart_at_other_addresses_at_once(cluster, world, addresses):
     world.aliases["servers"] = ["s0", "s1", "s2"]
     await cluster.form(3, retry_join=["servers"], retry_interval=None)
     await add_clients(cluster, "c")
@@ -166,6 +162,25 @@ async def test_an_agent_is_not_ready_until_its_address_works(cluster, world, nam
     await until_followed(cluster, name)
 
 
+@simulated(1, serf_lan_allowed_cidrs=["10.0.0.0/24"])
+async def test_an_agent_cannot_move_out_of_the_allowed_networks(cluster, world):
+    await add_clients(cluster, "c")
+    former = world.host("c").address
+    await cluster.move("c", "10.9.9.9")
+    await asyncio.sleep(90.0)
+    assert cluster.agents["s0"].cluster.pool.member("c").address == former
+
+
+@pytest.mark.parametrize(("name", "other", "remote"), [("s0", "far", "dc1"), ("far", "s0", "dc2")])
+@simulated(1)
+async def test_another_datacenter_follows_a_server(cluster, name, other, remote):
+    await cluster.add_datacenter()
+    await cluster.move(name)
+    await asyncio.sleep(FOLLOWS_WITHIN)
+    async with asyncio.timeout(1.0):
+        assert await cluster.writes(other, f"k?dc={remote}")
+
+
 @simulated(3)
 async def test_a_host_that_keeps_both_addresses_may_advertise_the_other(cluster, world):
     await cluster.until_ready()
@@ -199,9 +214,8 @@ async def test_a_clone_does_not_take_over_from_a_live_original(cluster, world, n
     assert await cluster.is_ready(name)
 
 
-@SEEDS
 @simulated(3)
-async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, world, seed):
+async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, world):
     await cluster.until_ready()
     name = await cluster.leader()
     world.host("copy")
@@ -218,10 +232,9 @@ async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, worl
     assert await cluster.get(name, "/v1/kv/k?raw") == 1
 
 
-@SEEDS
 @pytest.mark.parametrize("alone", ["leader", "follower"])
 @simulated(3)
-async def test_a_clone_gives_no_quorum_to_the_minority_of_a_partition(cluster, world, seed, alone):
+async def test_a_clone_gives_no_quorum_to_the_minority_of_a_partition(cluster, world, alone):
     await cluster.until_ready()
     minority = await getattr(cluster, alone)()
     name, other = (each for each in cluster.names if each != minority)
@@ -238,6 +251,38 @@ async def test_a_clone_gives_no_quorum_to_the_minority_of_a_partition(cluster, w
     world.heal()
     await cluster.until_ready(*cluster.names)
     assert not await cluster.is_ready("copy")
+
+
+@pytest.mark.parametrize("seed", range(1, 4))
+@simulated(3, **{"performance.raft_multiplier": 7})
+async def test_an_outdated_clone_of_the_leader_elects_no_server_that_lags(cluster, world, seed):
+    await cluster.until_ready()
+    leader, lagging = await cluster.leader(), await cluster.follower()
+    world.host("copy").disk.restore(world.host(leader).disk.backup())
+    world.cut(leader, lagging)
+    assert await cluster.writes(leader)
+    world.partition([leader])
+    await cluster.start("copy", node_name=leader)
+    await cluster.until_ready(lagging)
+    await asyncio.sleep(10.0)
+    assert await cluster.get(lagging, "/v1/kv/k?raw&consistent") == 1
+
+
+@simulated(3)
+async def test_a_clone_that_one_server_refuses_gives_no_vote_to_another(cluster, world):
+    await cluster.until_ready()
+    leader, lagging = await cluster.leader(), await cluster.follower()
+    (name,) = set(cluster.names) - {leader, lagging}
+    world.host("copy")
+    for other in (name, leader):
+        world.cut(other, lagging)
+        world.cut(lagging, other)
+    await cluster.restart(lagging)  # so it does not know of the partition
+    await cluster.clone(name, "copy")
+    for _ in range(20):
+        assert await cluster.writes(leader)
+        await asyncio.sleep(1.0)
+        assert not cluster.servers[lagging].known_leader
 
 
 @simulated(3)

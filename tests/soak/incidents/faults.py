@@ -316,10 +316,11 @@ async def two_reboots(incident):
 async def new_address(incident):
     """An agent restarts at a new address. That may have come while it ran, or come late."""
     name, rng = incident.victim(), incident.rng
-    incident.readdress(name, late=rng.choice((0.0, 0.0, 12.0)))
+    late = rng.choice((0.0, 0.0, 12.0))
+    incident.readdress(name, late=late)
     await asyncio.sleep(rng.choice((0.0, 2.0, 15.0)))
     await incident.reboot(name)
-    await incident.pause(0.0, 12.0)
+    await incident.pause(late, 13.0)
 
 
 async def swapped_addresses(incident):
@@ -354,6 +355,7 @@ async def clone(incident):
     await incident.pause(0.0, 1.0)
     await site.cluster.start(copy.name, **site.settings(original) | {"node_name": original})
     await incident.pause(4.0, 20.0)
+    incident.log.add("fault", "the links are healed")
     world.heal()
     await incident.pause(0.0, 10.0)
     incident.kill(copy.name)

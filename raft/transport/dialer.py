@@ -1,0 +1,151 @@
+"""Opens streams to other members, and probes whether a member is at an address."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeAlias
+
+from lictor.raft.errors import MalformedMessage
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.rejections import Reason, Rejections
+from lictor.runtime.tls import describe_tls_error
+
+from .frames import control_frame, decode_control
+from .handshake import Handshake, OutboundHandshake, Rejected
+from .stream import Frames, Stream
+
+CONNECT_TIMEOUT: Final = 2.0
+
+PROBE_TIMEOUT: Final = 1.0
+"""Seconds that a member has to answer at its address, while a handshake from another one waits."""
+
+PROBE: Final = "not "
+"""Begins the address in a probe's handshake, whose sender is 0.
+
+A member that advertises the rest of that address refuses the probe: its host may answer at both its
+former and its present address.
+"""
+
+OnFrames: TypeAlias = Callable[[Stream, Frames], None] | None
+
+
+class Dialer:
+    """The outbound handshakes of one member. It keeps its open streams in ``streams``."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        handshake: Handshake,
+        refusals: Rejections,
+        streams: dict[Stream, None],
+    ) -> None:
+        self._network = runtime.network
+        self._clock = runtime.clock
+        self._handshake = handshake
+        self._refusals = refusals
+        self._streams = streams
+
+    async def probe(self, member: int, address: str, other: str) -> bool:
+        """Whether ``member`` answers at ``address``, and does not advertise ``other``."""
+        opening = self._handshake.open(to=member, address=PROBE + other)
+        with suppress(OSError, Rejected):  # that is the answer
+            async with self._clock.timeout(PROBE_TIMEOUT):
+                (await self._dial(address, opening, asyncio.Event(), None)).close()
+        return bool(opening.version)
+
+    async def open(
+        self,
+        address: str,
+        opening: OutboundHandshake,
+        lost: asyncio.Event,
+        on_frames: OnFrames,
+    ) -> Stream:
+        """A stream with a completed handshake. Failures that need an operator are logged.
+
+        Raises:
+            OSError: the address is invalid or unreachable, or the stream has ended.
+            Rejected: either side rejected the other.
+        """
+        where = f"member {opening.hello.to:x}"
+        try:
+            stream = await self._dial(address, opening, lost, on_frames)
+        except Rejected as error:
+            self._refusals.report("stream not opened", where, error.reason, str(error))
+            raise
+        except ssl.SSLError as error:
+            self._refusals.report("stream not opened", where, Reason.TLS, describe_tls_error(error))
+            raise
+        self._refusals.forget(where)
+        return stream
+
+    async def _dial(
+        self, address: str, opening: OutboundHandshake, lost: asyncio.Event, on_frames: OnFrames
+    ) -> Stream:
+        host, _, port = address.rpartition(":")
+        attempt = _Attempt(opening, on_frames)
+
+        def gone(stream: Stream) -> None:
+            self._streams.pop(stream, None)
+            lost.set()
+            attempt.ended.set()
+
+        try:
+            _, stream = await self._network.connect_stream(
+                lambda: Stream(attempt.receive, gone, now=self._clock.now),
+                host.strip("[]"),
+                int(port),
+                timeout=CONNECT_TIMEOUT,
+            )
+        except OSError:  # a certificate's error is also a ValueError
+            raise
+        except ValueError as error:
+            raise OSError(f"invalid address: {error}") from error
+        self._streams[stream] = None
+        stream.send(control_frame(opening.hello))
+        try:
+            await self._clock.wait(attempt.ended, until=self._clock.now() + CONNECT_TIMEOUT)
+        except asyncio.CancelledError:
+            stream.close()
+            raise
+        if stream.established:
+            return stream
+        stream.close()
+        if attempt.rejection is not None:
+            raise Rejected(*attempt.rejection)
+        if isinstance(stream.error, ssl.SSLError):
+            raise Rejected(Reason.TLS, describe_tls_error(stream.error))
+        raise OSError("the handshake was not completed")
+
+
+class _Attempt:
+    """The frames of one outbound stream: its handshake, and then those for ``on_frames``."""
+
+    def __init__(self, opening: OutboundHandshake, on_frames: OnFrames) -> None:
+        self._opening = opening
+        self._on_frames = on_frames
+        self.ended = asyncio.Event()
+        self.rejection: tuple[Reason, str] | None = None
+
+    def receive(self, stream: Stream, frames: Frames) -> None:
+        """Take frames from the peer."""
+        if not stream.established:
+            self._continue(stream, frames.pop(0))
+        if frames and stream.established and self._on_frames is not None:
+            self._on_frames(stream, frames)
+
+    def _continue(self, stream: Stream, frame: tuple[int, bytes]) -> None:
+        try:
+            reply = self._opening.answer(decode_control(*frame))
+        except (Rejected, MalformedMessage) as error:
+            reason = error.reason if isinstance(error, Rejected) else Reason.MALFORMED
+            self.rejection = (reason, str(error))
+            stream.close()
+        else:
+            if reply is not None:
+                stream.send(control_frame(reply))
+                return
+            stream.establish(self._opening.hello.to)
+        self.ended.set()
