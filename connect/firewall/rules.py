@@ -1,11 +1,16 @@
 """The rules that send a network namespace's TCP traffic through its proxy, or close ports. Pure.
 
 The chains of iptables have Consul's names, which operators' scripts look for.
+
+``lictor run`` closes a port with two tables. The *owned* table belongs to a socket, so no flush
+removes it, and it ends with the run. Only this table trusts a user ID. The *lasting* table outlives
+the run, and refuses every packet that an owned table has not let through.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Final
@@ -18,6 +23,11 @@ DNS: Final = "CONSUL_DNS_REDIRECT"
 
 HOOKS: Final = (f"OUTPUT -j {DNS}", f"OUTPUT -p tcp -j {OUTPUT}", f"PREROUTING -p tcp -j {INBOUND}")
 """The rules in the built-in chains of the table ``nat``."""
+PASSED: Final = "4c49:4354"
+"""The packet priority with which an owned table marks what it lets through.
+
+The packet mark is used by VPNs and Kubernetes, whereas loopback has no use for a priority.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,36 +95,110 @@ def _dns_rules(redirection: Redirection, version: int) -> list[str]:
     ]
 
 
-def closed_ports_table(
-    name: str, ports: Sequence[str], *, user: int, upstreams: Sequence[tuple[str, int]] = ()
-) -> str:
-    """An nftables table that lets only the local ``user`` reach ``ports``, in both IP versions.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PortUse:
+    """How a run uses its program's port. ``port`` is 0 while it is not chosen."""
 
-    A port may be a range, as in ``8000-8999``. The table belongs to the socket that installs it.
-    It keeps no state, so it also ends earlier connections. Packets are checked before and after
-    NAT, which can lead them away from a closed port, as Docker does, or to one.
+    port: int
+    is_closed: bool
+    has_program: bool
+    """Whether the run starts the program, which then ends with it."""
+    service: str
+    unit: str = ""
+    """The instance of ``lictor-run@``. Unlike a service, it has only one port on a host."""
 
-    Of the local users, only that one and root reach the IP addresses and ports in ``upstreams``.
-    """
-    remote, local = "iif != lo", f"oif lo meta skuid != {user}"
-    chains = (
-        ("prerouting", "mangle", f"{remote} tcp flags & (syn|ack) == syn fib daddr type local"),
-        ("input", "filter", remote),
-        ("output", "mangle", local),
-        ("output", "filter", local),
-    )
-    lines = (
-        f"chain {hook}_{priority} {{ type filter hook {hook} priority {priority};"
-        f" tcp dport {{ {', '.join(ports)} }} {callers} reject with tcp reset; }}"
-        for hook, priority, callers in chains
-    )
-    private = "".join(
+    @property
+    def claimant(self) -> str:
+        """Who may open the port again, as a part of a table's name."""
+        name = f"{self.unit}.unit" if self.unit else self.service
+        return re.sub(r"[^\w.-]", "_", name, flags=re.ASCII)[-200:]
+
+    @property
+    def lasting_name(self) -> str:
+        """A table without a claimant is needed only while its port has a listener."""
+        return f"lictor-closed-{self.port}" + ("" if self.has_program else f"-{self.claimant}")
+
+
+def owned_name(port: int, pid: int) -> str:
+    """With ``pid``, a saved copy of the ruleset does not collide with a later run."""
+    return f"lictor-port-{port}-{pid}"
+
+
+def owned_ports(listing: str) -> set[int]:
+    """The ports that a run holds now. ``listing`` is the output of ``list tables``."""
+    return set(map(int, re.findall(r"^table inet lictor-port-(\d+)-", listing, re.MULTILINE)))
+
+
+def lasting_tables(listing: str) -> list[tuple[str, int, str]]:
+    """The name, the port and the claimant of each lasting table in ``listing``."""
+    found = re.findall(r"^table inet (lictor-closed-(\d+)(?:-(\S+))?)$", listing, re.MULTILINE)
+    return [(name, int(port), claimant) for name, port, claimant in found]
+
+
+def obsolete_tables(listing: str, use: PortUse, is_listening: Callable[[int], bool]) -> list[str]:
+    """The lasting tables in ``listing`` that a run removes as it starts."""
+    held = owned_ports(listing)
+
+    def is_obsolete(name: str, port: int, claimant: str) -> bool:
+        is_own = claimant == use.claimant
+        if port == use.port and not use.has_program:
+            if use.is_closed:
+                return name != use.lasting_name  # which takes its place
+            if is_own:
+                return True  # the flag was taken off
+        has_moved = is_own and (port == use.port or bool(use.unit))
+        return (has_moved or not claimant) and not is_listening(port)
+
+    return [it[0] for it in lasting_tables(listing) if it[1] not in held and is_obsolete(*it)]
+
+
+def owned_table(name: str, port: int, *, user: int) -> str:
+    """A table that lets only the local ``user`` reach ``port``. It belongs to its socket."""
+    local = (f"meta skuid != {user} reject with tcp reset", f"meta priority set {PASSED}")
+    return "\n".join([f"table inet {name} {{", "flags owner", *_port_chains(port, local, 0), "}"])
+
+
+def lasting_table(name: str, port: int) -> str:
+    """A table that closes ``port`` to all, except for what an owned table has just let through."""
+    local = (f"meta priority != {PASSED} reject with tcp reset",)
+    return "\n".join([deletion(name), f"table inet {name} {{", *_port_chains(port, local, 1), "}"])
+
+
+def private_upstreams(name: str, upstreams: Sequence[tuple[str, int]], *, user: int) -> str:
+    """A chain for the owned table ``name``: only ``user`` and root reach these local addresses."""
+    rules = "".join(
         f" {'ip6' if ':' in host else 'ip'} daddr {host} tcp dport {port}"
-        f" {local} meta skuid != 0 reject with tcp reset;"
+        f" oif lo meta skuid != {user} meta skuid != 0 reject with tcp reset;"
         for host, port in upstreams
     )
-    last = f"chain upstreams {{ type filter hook output priority filter;{private} }}"
-    return "\n".join([f"table inet {name} {{", "flags owner", *lines, last, "}"])
+    chain = f"chain upstreams {{ type filter hook output priority filter;{rules} }}"
+    return "\n".join([f"table inet {name} {{", "flags owner", chain, "}"])
+
+
+def deletion(name: str) -> str:
+    """Delete the table ``name``, if it exists."""
+    return f"add table inet {name}\ndelete table inet {name}"
+
+
+def _port_chains(port: int, local: Sequence[str], delay: int) -> list[str]:
+    """Refuse other hosts, and apply the rules ``local`` to this one, in both IP versions.
+
+    The chains keep no state, so they also end earlier connections. Packets are checked before and
+    after NAT, which can lead them away from a closed port, as Docker does, or to one. ``delay``
+    puts the chains after those of another table.
+    """
+    new, refuse = "tcp flags & (syn|ack) == syn fib daddr type local", "reject with tcp reset"
+    chains = (
+        ("prerouting", "mangle", "iif != lo", [f"{new} {refuse}"]),
+        ("input", "filter", "iif != lo", [refuse]),
+        ("output", "mangle", "oif lo", local),
+        ("output", "filter", "oif lo", local),
+    )
+    return [
+        f"chain {hook}_{priority} {{ type filter hook {hook} priority {priority} + {delay};"
+        f"{''.join(f' tcp dport {port} {callers} {rule} ;' for rule in rules)} }}"
+        for hook, priority, callers, rules in chains
+    ]
 
 
 def container_inbound(public: Sequence[tuple[int, str]], listening: Sequence[int] = ()) -> str:

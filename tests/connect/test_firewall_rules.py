@@ -1,10 +1,10 @@
-"""The iptables rules that the namespace test does not exercise."""
+"""The firewall rules that the tests in namespaces do not exercise."""
 
 from ipaddress import ip_address, ip_network
 
 import pytest
 
-from lictor.connect.firewall.rules import Redirection, restore_input
+from lictor.connect.firewall.rules import PortUse, Redirection, obsolete_tables, restore_input
 
 
 def rules(version, **fields):
@@ -32,3 +32,28 @@ def test_a_network_is_excluded_before_the_redirection():
         "-A CONSUL_PROXY_OUTPUT -j CONSUL_PROXY_REDIRECT"
     )
     assert "fd00" not in "".join(found)
+
+
+@pytest.mark.parametrize(
+    ("table", "use", "if_listening", "if_unused"),
+    [
+        ("80-db", {}, False, False),
+        ("80-db", {"is_closed": False}, True, True),
+        ("80-db", {"is_closed": False, "has_program": True}, False, True),
+        ("80-db", {"is_closed": False, "service": "other"}, False, False),
+        ("80-db.unit", {"is_closed": False}, False, False),
+        ("80-other", {}, True, True),  # replaced by the run's own table
+        ("80-other", {"has_program": True}, False, False),
+        ("81-db", {}, False, False),  # of another instance, whose program may be starting
+        ("81-db.unit", {"unit": "db"}, False, True),
+        ("81-db2.unit", {"unit": "db"}, False, False),
+        ("81", {}, False, True),
+    ],
+)
+def test_which_lasting_tables_a_start_removes(table, use, if_listening, if_unused):
+    use = PortUse(**{"port": 80, "is_closed": True, "has_program": False, "service": "db"} | use)
+    listing = f"table inet filter\ntable inet lictor-closed-{table}\n"
+    assert bool(obsolete_tables(listing, use, lambda _: True)) is if_listening
+    assert bool(obsolete_tables(listing, use, lambda _: False)) is if_unused
+    held = f"{listing}table inet lictor-port-{table[:2]}-7\n"
+    assert not obsolete_tables(held, use, lambda _: False)

@@ -6,9 +6,11 @@ them, so nothing is left behind and the host's rules are never touched.
 
 import ctypes
 import os
+import socket
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 CLONE_NEWNET = 0x40000000
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -43,6 +45,32 @@ class Namespace:
 
     def close(self):
         self._thread.shutdown()
+
+
+@contextmanager
+def knocking(namespace, host, port):
+    """Call ``port`` from ``namespace`` all through the block, and fail if a call gets in."""
+    done, outcomes = threading.Event(), []
+
+    def knock():
+        with namespace(socket.socket) as caller:
+            caller.settimeout(0.2)
+            outcomes.append(caller.connect_ex((host, port)))
+
+    def keep_knocking():
+        while not done.wait(0.01):
+            knock()
+
+    knock()
+    with ThreadPoolExecutor(1) as thread:
+        calls = thread.submit(keep_knocking)
+        try:
+            yield
+        finally:
+            done.set()
+        calls.result()
+    knock()
+    assert all(outcomes), f"{outcomes.count(0)} of {len(outcomes)} calls got in"
 
 
 def _unshare():

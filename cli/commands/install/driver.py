@@ -11,10 +11,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from lictor.client.errors import ClientError
+from lictor.connect.firewall.kernel import FirewallError
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.templates import InvalidAddress
+from lictor.run.firewall import lasting_tables
 
 from . import bootstrap, changes, enrollment, layout, system
 from .backup import check_successor, read_backup
@@ -78,8 +80,19 @@ def uninstall(*, dry_run: bool) -> None:
 
 
 def removal() -> list[changes.Change]:
-    """The changes that remove the units of this host."""
-    return plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
+    """The changes that remove the units of this host, and the rules that close ports."""
+    planned = plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
+    return [*planned, *map(_opening, lasting_tables.existing())]
+
+
+def _opening(table: str) -> changes.Change:
+    def remove(_timeout: float) -> None:
+        try:
+            lasting_tables.remove(table)
+        except FirewallError as error:
+            raise Failure(f"Error: cannot remove the firewall table {table}: {error}") from error
+
+    return changes.Call(f"Remove the firewall table {table}", remove)
 
 
 @contextmanager

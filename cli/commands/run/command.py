@@ -6,9 +6,13 @@ import os
 import re
 import shutil
 import signal
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
+
+import click
+from typing_extensions import override
 
 from lictor.cli.api.grpc_address import grpc_flags
 from lictor.cli.api.settings import Http
@@ -34,7 +38,7 @@ from lictor.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
 from lictor.run.ports import address_variable, upstreams_without_port
 
 from .flags import keys_flags, keys_plan, login_flags, login_plan
-from .inbound import NEED_ENVOY, check_inbound, inbound_flags
+from .inbound import NEED_ENVOY, UNIT_VARIABLE, check_inbound, inbound_flags, settle_firewall
 
 AUTO: Final = "auto"
 NO_COMMAND: Final = (
@@ -56,6 +60,37 @@ SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     "sidecar_port": ("builtin", "envoy", "node-proxy"),
 }
 """The flags that only some sidecars have."""
+
+
+class _RunCommand(Command):
+    """Deals with the firewall before it reads a token or a certificate."""
+
+    @override
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        values, words = parse(self.flags, args)
+        require_linux("lictor run")
+        if values["rules_only"]:
+            _settle(words, values, is_required=True)
+            ctx.exit()
+        with _closed_on_failure(words, values):
+            return super().parse_args(ctx, args)
+
+
+@contextmanager
+def _closed_on_failure(args: Sequence[str], values: Mapping[str, Any]) -> Iterator[None]:
+    """The program of another unit or container answers, although this run cannot start."""
+    try:
+        yield
+    except Exception:
+        if values["close_port"] and not args:
+            _settle(args, values, is_required=False)
+        raise
+
+
+def _settle(args: Sequence[str], values: Mapping[str, Any], *, is_required: bool) -> None:
+    ports = values["port"]
+    port = (ports[-1] if ports else 0) if isinstance(ports, tuple) else ports
+    settle_firewall(_service({**values, "port": port}), args, values, is_required=is_required)
 
 
 def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
@@ -83,20 +118,21 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 
     $ lictor run -name=db -port=5432 -mesh
     """
-    require_linux("lictor run")
     plan = plan_of(args, values)
     if plan.login and (agent.settings.token or agent.settings.token_file):
         raise Failure("Error: -login-method excludes a token, in a flag or in the environment")
+    if not plan.close_port:
+        settle_firewall(plan.service, args, values, is_required=False)
     if not args and "LICTOR_DROP_NET_ADMIN" in os.environ and "COMMAND" not in os.environ:
         echo(NO_COMMAND, err=True)
-    options = (launch.agent_address(agent), plan)
+    with _closed_on_failure(args, values):
+        options = (launch.agent_address(agent), plan)
     shown = ["lictor", "run", f"-name={plan.name}"]  # not -token, which the program could read
     # process 1 would lose a signal that arrives before the new process has its handlers
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
     try:
-        launch.exec_module(
-            "lictor.run.main", options, shown, without={*SECRET_VARIABLES, exit_codes.VARIABLE}
-        )
+        without = {*SECRET_VARIABLES, exit_codes.VARIABLE, UNIT_VARIABLE}
+        launch.exec_module("lictor.run.main", options, shown, without=without)
     except UnicodeEncodeError as error:
         raise Failure("Error: the values of flags must be valid UTF-8") from error
     finally:
@@ -119,6 +155,8 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     _check_times(values)
     if args:
         _find_program(args[0])
+    with _closed_on_failure(args, values):
+        envoy_flags = _envoy_flags(values) if data_plane == "envoy" else ()
     return RunPlan(
         service=service,
         is_port_auto=values["port"] == AUTO,
@@ -129,8 +167,9 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         data_plane=data_plane,
         protocol=values["protocol"] or "",
         close_port=values["close_port"],
+        unit=os.environ.get(UNIT_VARIABLE, ""),
         proxy=plan_for("", values),
-        envoy_flags=_envoy_flags(values) if data_plane == "envoy" else (),
+        envoy_flags=envoy_flags,
         wait_for_upstreams=values["wait_for_upstreams"],
         start_timeout=values["start_timeout"],
         drain_delay=values["drain_delay"],
@@ -273,7 +312,6 @@ def _envoy_flags(values: Mapping[str, Any]) -> tuple[str, ...]:
     return (
         *(f"{_flag(name)}={values[name]}" for name in ENVOY_FLAGS if values[name]),
         *(f"{_flag(name)}={values[name]:f}s" for name in times if values[name] is not None),
-        f"-admin-bind={values['admin_addr'] or '127.0.0.1:0'}",
         "--",
         *("--concurrency", str(values["workers"] or 1)),
         *("--log-level", "info" if is_verbose else "error"),
@@ -400,7 +438,7 @@ def _program_flags() -> list[Flag]:
     ]
 
 
-run: Final[Command] = Command(
+run: Final[Command] = _RunCommand(
     "run",
     usage="[options] [-- PROGRAM [ARGUMENT ...]]",
     http=Http.CLIENT,

@@ -1,18 +1,26 @@
-"""The flags ``-protocol`` and ``-close-port`` of ``lictor run``."""
+"""The flags ``-protocol``, ``-close-port`` and ``-rules-only`` of ``lictor run``."""
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from lictor.cli.console.flags import BOOL, Flag, Kind
+from lictor.connect.firewall.kernel import FirewallError
+from lictor.connect.firewall.rules import PortUse
 from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.run.definition import program_address, proxy_of
+from lictor.run.firewall import lasting_tables
+from lictor.run.sockets import is_own_host
 
 NEED_ENVOY: Final = ("http2", "grpc")
 PROTOCOLS: Final = ("tcp", "http", *NEED_ENVOY)
 SCHEME_PORTS: Final = {"http": 80, "https": 443}
+UNIT_VARIABLE: Final = "LICTOR_RUN_UNIT"
+"""The instance of ``lictor-run@`` whose options these are."""
 
 
 def check_inbound(service: Mapping[str, Any], values: Mapping[str, Any], *, is_auto: bool) -> None:
@@ -36,6 +44,34 @@ def check_inbound(service: Mapping[str, Any], values: Mapping[str, Any], *, is_a
                     f"Error: -close-port would keep the agent's check of {target} out; remove it"
                     " from the definition, and use -check or -check-command"
                 )
+
+
+def settle_firewall(
+    service: Mapping[str, Any], args: Sequence[str], values: Mapping[str, Any], *, is_required: bool
+) -> None:
+    """Bring the rules that outlast a run into line with its flags.
+
+    Raises Failure if that ``is_required`` and impossible. Most runs lack the privilege.
+    """
+    own = program_address(service)
+    port = own.port if own and own.port < 65536 and is_own_host(own.host) else 0
+    if not (port or args):
+        if is_required:
+            raise Failure("Error: -rules-only needs the -port of a program on this host")
+        return
+    use = PortUse(
+        port=port,
+        is_closed=values["close_port"],
+        has_program=bool(args),
+        service=service["Name"],
+        unit=os.environ.get(UNIT_VARIABLE, ""),
+    )
+    try:
+        for note in lasting_tables.settle(use):
+            echo(note, err=True)
+    except FirewallError as error:
+        if is_required:
+            raise Failure(f"Error: -rules-only failed: {error}; {lasting_tables.NEEDS}") from error
 
 
 def _port_of(target: str) -> int | None:
@@ -63,5 +99,10 @@ def inbound_flags() -> list[Flag]:
             BOOL,
             "Close the program's port to other hosts and users, so that they must use the sidecar."
             " Needs CAP_NET_ADMIN. Implies -mesh.",
+        ),
+        Flag(
+            "-rules-only",
+            BOOL,
+            "Only close the port, or without -close-port open it again, and exit. Needs no agent.",
         ),
     ]

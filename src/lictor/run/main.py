@@ -1,7 +1,8 @@
 """The ``lictor run`` process: the order of starting and stopping, signals, and the exit status.
 
 Whatever starts is put on one stack, so it stops in the reverse order however the run ends: the
-program, the sidecar, the registration. What this module imports is in the memory of every instance.
+program, the sidecar, the registration, the closed port. What this module imports is in the memory
+of every instance.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing_extensions import override
 
 from lictor.client.errors import ClientError, PermissionDenied
 from lictor.client.http.agent_socket import is_default
+from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.access_log import AccessLogFailed
 from lictor.connect.sidecar.admin import AdminFailed
 from lictor.connect.sidecar.options import AgentAddress
@@ -34,7 +36,8 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
-from .closed_port import PortCloser, drop_privilege
+from .definition import program_address
+from .firewall.closed_port import PortCloser, drop_privilege
 from .instance import Instance
 from .notes import Notes
 from .options import RunFailed, RunPlan
@@ -82,7 +85,7 @@ class Run:
         self._ending = asyncio.Event()
         self._error: BaseException | None = None
         self._signal = 0
-        self._closer = PortCloser() if plan.close_port else None
+        self._closer = PortCloser(plan) if plan.close_port else None
         if os.environ.pop(DROP_VARIABLE, ""):
             drop_privilege()
 
@@ -113,6 +116,7 @@ class Run:
         """Start everything, and return when the program has exited."""
         plan, clock, stack = self._plan, self._runtime.clock, self._stack
         deadline = Deadline(clock, plan.start_timeout)
+        await self._close_port(program_address(plan.service))  # before what can wait or fail
         adopt_orphans()
         self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
@@ -122,6 +126,9 @@ class Run:
         others = await wait_for_agent(agent, deadline)
         ports = stack.enter_context(closing(Reservations()))
         definition = await define(agent, plan, self._runtime.rng, ports, others)
+        await self._close_port(definition.program if plan.is_port_auto else None)
+        if self._closer is not None:
+            self._closer.finish(definition.upstreams if plan.command else ())
         others.clear()  # they would stay in memory for the whole run
         definition.variables |= self._systemd.variables if self._systemd else {}
         environment = await self._check_keys(agent, definition.id, deadline)
@@ -130,10 +137,6 @@ class Run:
         )
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
-        if self._closer is not None and definition.program is not None:
-            self._closer.close_port(
-                definition.program, definition.upstreams if plan.command else ()
-            )
         await self._declare_protocol(agent, deadline)
         kind = SIDECARS.get(plan.data_plane)
         sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None
@@ -161,6 +164,10 @@ class Run:
         if self._systemd is not None:
             self._background(self._report_ready(instance, self._systemd))
         await instance.ended.wait()
+
+    async def _close_port(self, address: Address | None) -> None:
+        if self._closer is not None and address is not None:
+            await self._stack.enter_async_context(self._closer.closed(address))
 
     async def _report_ready(self, instance: Instance, systemd: Notifications) -> None:
         await instance.wait_until_discoverable()

@@ -62,6 +62,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     protocol: str
     """Empty if the run declares none."""
     close_port: bool
+    unit: str
+    """The instance of ``lictor-run@`` that starts this run, if any."""
     proxy: Plan
     """The options of the sidecar, except for its ID, and those of the log."""
     envoy_flags: tuple[str, ...]

@@ -162,13 +162,23 @@ def _passed_listeners() -> list[Address]:
     return listeners_among(inherited_descriptors(withheld=()))
 
 
+def require_unused(plan: RunPlan, own: Address) -> None:
+    """Raise RunFailed if ``-close-port`` would close the port of another program."""
+    hosts = listening_hosts(own.port) if plan.close_port else []
+    if hosts and _is_opened_by_program(plan, own):
+        raise RunFailed(f"port {own.port}, which would be closed, is in use at {hosts[0]}")
+
+
+def _is_opened_by_program(plan: RunPlan, own: Address) -> bool:
+    passed = {(each.port, each.path) for each in _passed_listeners()}
+    return bool(plan.command) and (own.port, own.path) not in passed
+
+
 def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None:
     needed: list[tuple[Address | None, str]] = []
-    own, passed = definition.program, {(each.port, each.path) for each in _passed_listeners()}
-    if plan.command and own and (own.port, own.path) not in passed:
+    if (own := definition.program) and _is_opened_by_program(plan, own):
         needed.append((own, "the program"))
-        if plan.close_port and (hosts := listening_hosts(own.port)):
-            raise RunFailed(f"port {own.port}, which would be closed, is in use at {hosts[0]}")
+        require_unused(plan, own)
     if plan.data_plane != "node-proxy":
         needed.append((definition.public, "the sidecar"))
         needed += [(at, f"the upstream {name}") for at, name in definition.upstreams.items()]

@@ -15,6 +15,7 @@ from typing_extensions import override
 from lictor.client.core.registration import REGISTER
 from lictor.connect.proxy.parent.supervisor import Process
 from lictor.connect.proxycfg.registrations import OWN_PROXY
+from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.admin import serve_admin
@@ -27,6 +28,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .agent import AgentLink
 from .credentials import agent_variables
 from .definition import Definition
+from .envoy_probes import envoy_probes
 from .options import RunFailed, RunPlan
 from .processes import Child
 from .sockets import is_listening
@@ -179,9 +181,13 @@ class EnvoySidecar(Sidecar):
 
     @override
     async def run(self, stopping: asyncio.Event) -> None:
-        proxy_id, plan = self._definition.proxy_id, self._plan
+        async with envoy_probes(self._plan.proxy.admin) as admin:
+            await self._run_envoy(stopping, admin)
+
+    async def _run_envoy(self, stopping: asyncio.Event, admin: Address) -> None:
+        plan, flags = self._plan, (f"-proxy-id={self._definition.proxy_id}", f"-admin-bind={admin}")
         envoy = self._envoy = Child(
-            [*LICTOR, "connect", "envoy", f"-proxy-id={proxy_id}", *plan.envoy_flags],
+            [*LICTOR, "connect", "envoy", *flags, *plan.envoy_flags],
             agent_variables(self._agent.address.settings),
             self._owned,
             grace=plan.proxy.drain_timeout + KILL_AFTER,

@@ -2,7 +2,8 @@
 
     PYTHONPATH=tests python -m soak.hosts.own_host
 
-It needs root. It also tries names at boot, in an outage, and without systemd-resolved.
+It needs root. It also tries names at boot, in an outage, and without systemd-resolved, and a closed
+port at boot.
 """
 
 import argparse
@@ -11,6 +12,7 @@ import signal
 import time
 from pathlib import Path
 
+from .closed_port import check_closed_port
 from .network import Network, announce
 from .packages import Packages
 
@@ -192,8 +194,8 @@ def check_rotation_and_removal(s1, app):
 
 
 def journey(network, package):
-    s1, app, bare = hosts = [
-        network.boot(name, packages=PACKAGES) for name in ("s1", "app", "bare")
+    s1, app, bare, db = hosts = [
+        network.boot(name, packages=PACKAGES) for name in ("s1", "app", "bare", "db")
     ]
     for host in hosts:
         host.copy(package)
@@ -209,6 +211,7 @@ def journey(network, package):
         check_without_resolved(s1, bare)
         check_names(s1, app)
         check_rotation_and_removal(s1, app)
+        check_closed_port(network, s1, db)
         app.run("! journalctl | grep -A30 Traceback")
     except AssertionError:
         for host in hosts:
