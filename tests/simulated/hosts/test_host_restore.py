@@ -184,6 +184,7 @@ async def test_a_secondary_follows_a_primary_at_a_new_address(cluster, tmp_path,
     for name in names:
         await old.enroll(name, Datacenter="dc2", Server=True, BootstrapExpect=3)
     await eventually(lambda: cluster.writes("t0", token=old.token), within=60)
+    await eventually(lambda: all(old.state(name).host_trust.rows for name in names))
     await old.enroll("web", at="t0", Datacenter="dc2")
     archive = await save(old)
     cluster.crash("s0")
