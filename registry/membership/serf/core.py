@@ -370,6 +370,11 @@ class Serf:
         """SWIM reports that ``peer`` is dead or has left."""
         self.roster.departed(peer, now=now)
 
+    def forgotten(self, name: str) -> Peer | None:
+        """SWIM's last entry for a member that failed or left, and is not yet reaped."""
+        tracked = self.roster.by_name.get(name)
+        return None if tracked is None else tracked.departed
+
     def is_same_node(self, meta: bytes, other: bytes) -> bool:
         """Whether the tags of two members have one node ID."""
         try:

@@ -42,6 +42,8 @@ class Tracked:
     """The Lamport time of its last intent."""
 
     gone_since: float = 0.0
+    departed: Peer | None = None
+    """SWIM's entry when it last failed or left. SWIM itself soon forgets that."""
 
 
 @dataclass(slots=True)
@@ -120,6 +122,7 @@ class SerfMembers:
         tracked = self.by_name.get(peer.name)
         if tracked is None:
             return
+        tracked.departed = peer
         if tracked.member.status is MemberStatus.LEAVING or (
             peer.state is State.LEFT and tracked.member.status is MemberStatus.ALIVE
         ):

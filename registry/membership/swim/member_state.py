@@ -48,6 +48,9 @@ class MemberListener(ConflictListener, Protocol):
     def departed(self, peer: Peer, *, now: float) -> None:
         """``peer`` is dead, or has left."""
 
+    def forgotten(self, name: str) -> Peer | None:
+        """The last entry of a member that is no longer in the table, if that is still known."""
+
     def is_same_node(self, meta: bytes, other: bytes) -> bool:
         """Whether the metadata of two members has one node ID."""
 
@@ -124,6 +127,9 @@ class MemberStates:
         peer.incarnation = -1  # any is newer
         if self._delegate.refusal(peer) is not None:
             raise MalformedMessage("refused")
+        last = self._delegate.forgotten(alive.node)
+        if last and last.address != address and self._delegate.is_same_node(last.meta, alive.meta):
+            peer, last.changed = last, now  # the message may be older than that entry
         self._peers.add(peer)
         return peer
 

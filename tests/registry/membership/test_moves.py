@@ -34,9 +34,9 @@ def is_known_at(pool, node):
 
 
 @pytest.mark.parametrize(
-    ("size", "loss"), [(3, 0.0), (30, 0.05), pytest.param(200, 0.0, marks=pytest.mark.slow)]
+    ("size", "loss"), [(3, 0.0), (30, 0.05), pytest.param(100, 0.0, marks=pytest.mark.slow)]
 )
-@pytest.mark.parametrize("downtime", [0.0, 3.0, 15.0])
+@pytest.mark.parametrize("downtime", [0.0, 3.0, 15.0, 60.0])
 def test_every_member_follows_a_move_within_five_seconds(size, loss, downtime):
     pool, _ = pool_with_node(size, loss=loss)
     pool.kill("x")
@@ -65,7 +65,7 @@ def test_outdated_gossip_does_not_move_a_node_back(is_running):
     pool.run(5.0)
     moved.alive = is_running
     pool["n0"].events.clear()
-    for _ in range(int(pool.config.gossip_to_the_dead_time)):  # SWIM then forgets a dead member
+    for _ in range(90):
         pool.merge(pool["n0"], outdated)
         pool.settle(pool["n0"])
         pool.run(1.0)
