@@ -6,11 +6,15 @@ Invariants
     R3  An error on one stream resets the other, so that truncation never looks like EOF.
     R4  A reset that follows EOF (``EPIPE``) truncates nothing. It is how a peer that has closed
         answers a keepalive probe, while a slow reader may still be receiving its data.
+    R5  A reset is passed on, but is no failure, if the caller had its answers and has closed. A
+        program that ends TLS causes one, by closing with its peer's close_notify unread.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
 
 from lictor.connect.proxy.io.interfaces import BROKEN, HUNG_UP, READ, WRITE, Timer
 from lictor.connect.proxy.tls.contexts import error_text
@@ -19,6 +23,9 @@ from lictor.connect.traffic.first_bytes import MAX_FIRST_BYTES, SERVER_FIRST, is
 
 from .batch_relay import BatchRelay
 from .streams import PLAIN, RECORD_BYTES, PlainStream, SecureStream, Truncated
+
+FAREWELL_BYTES: Final = 128
+"""Room for a TLS alert, or a line of the callee's, after the caller has closed."""
 
 
 class _End:
@@ -94,7 +101,7 @@ class _End:
                 self.is_bulk = count >= RECORD_BYTES
                 target.write(content)
         except OSError as error:
-            self.relay.abort(error_text(error))
+            self.relay.fail(error_text(error))
             return False
         if stream.more or stream.ended or stream.pending or target.pending:
             self.relay.resume(self)
@@ -113,7 +120,7 @@ class _End:
         if error is None:
             self.relay.resume(self)
         elif isinstance(error, OSError):
-            self.relay.abort(error_text(error))
+            self.relay.fail(error_text(error))
         else:
             raise error
 
@@ -144,6 +151,8 @@ class Relay:
         self.observed = ""
         """The protocol of the first bytes, once they tell it."""
         self._ended = False
+        self._answered: int | None = None
+        """The bytes that the far end had sent when the near end closed."""
         self.far_left_first = False
         """Whether the far end sent EOF or a reset while the near end was still open."""
         self.last = io.now
@@ -182,6 +191,21 @@ class Relay:
         """Reset both streams."""
         self._finish(why, cut_off=True)
 
+    def fail(self, why: str) -> None:
+        """Reset both streams, after an error of one."""
+        if not self._ended:
+            self._finish("" if self._is_farewell() else why, cut_off=True)
+
+    def _is_farewell(self) -> bool:
+        """Whether the caller has closed, and the callee had answered before that (R5)."""
+        caller = self._near.stream
+        with suppress(OSError):  # its EOF may have arrived together with the reset
+            if not caller.ended and caller.read(PLAIN[:FAREWELL_BYTES]) and not caller.ended:
+                caller.read(PLAIN[:FAREWELL_BYTES])
+        answered = self.sent if self._answered is None else self._answered
+        is_complete = answered > 0 and self.sent - answered <= FAREWELL_BYTES
+        return caller.ended and not caller.pending and is_complete
+
     def _observe_request(self, content: bytes) -> None:
         if not content:
             return
@@ -206,7 +230,7 @@ class Relay:
             self.far_left_first |= end is self._far and not end.ends
             error = self.io.failure(end.stream.socket)
             if not isinstance(error, BrokenPipeError):  # R4
-                self.abort(f"the connection was reset: {error}")
+                self.fail(f"the connection was reset: {error}")
                 return
         if events & HUNG_UP:
             end.hung_up = end.sent_eof = True
@@ -243,7 +267,7 @@ class Relay:
                 if not stream.more:
                     break
         except OSError as error:
-            self.abort(error_text(error))
+            self.fail(error_text(error))
             return
         self._pass_end(end)
 
@@ -252,6 +276,8 @@ class Relay:
         other = end.other
         if end.stream.ended and not other.ends:
             other.ends = True
+            if end is self._near:
+                self._answered = self.sent
             self.far_left_first |= end is self._far and not end.ends
         try:
             for each in (
@@ -261,7 +287,7 @@ class Relay:
                 if each.ends and not each.sent_eof:
                     self._send_eof(each)
         except OSError as error:
-            self.abort(error_text(error))
+            self.fail(error_text(error))
 
     def _on_writable(self, end: _End) -> None:
         """``end`` is writable: flush it, then resume the other end."""
@@ -271,7 +297,7 @@ class Relay:
             if end.ends and not end.sent_eof:
                 self._send_eof(end)
         except OSError as error:
-            self.abort(error_text(error))
+            self.fail(error_text(error))
             return
         if end.other.stream.more:
             self._relay(end.other)

@@ -199,6 +199,37 @@ def test_a_stream_that_is_cut_off_cuts_off_the_other():
     assert world.access_entries[-1].access.outcome == "reset"
 
 
+@pytest.mark.parametrize(
+    ("before", "has_closed", "after", "is_logged"),
+    [
+        (b"answer", True, b"", False),
+        (b"answer", True, b"alert", False),
+        (b"answer", False, b"", True),
+        (b"", True, b"", True),
+        (b"header", True, CONTENT[:2000], True),
+    ],
+    ids=["closed", "alert", "open", "unanswered", "truncated"],
+)
+def test_a_reset_is_no_failure_once_an_answered_caller_has_closed(
+    before, has_closed, after, is_logged
+):
+    world = WorkerHarness()
+    peer = world.web().send(b"query")
+    (app,) = world.applications
+    if before:
+        app.send(before)
+        assert peer.pump().received == before
+    if has_closed:
+        peer.goodbye()
+    if after:
+        app.send(after)
+        peer.pump()
+    app.reset()
+    world.settle()
+    assert any(it.access.outcome == "reset" for it in world.access_entries) == is_logged
+    assert world.worker.state.connection_count == 0
+
+
 def test_an_application_crash_is_relayed_as_a_reset():
     world = WorkerHarness()
     peer = world.web().send(b"x")
