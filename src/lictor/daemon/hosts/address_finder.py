@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.registry.config import Listen
@@ -81,7 +82,7 @@ class AddressFinder:
         ``waited`` is how long :meth:`is_settled` has been false. Raises InvalidConfig or OSError.
         """
         held = self._held()
-        last = msgspec.structs.replace(self._last(held), address=bound)
+        last = replace(self._last(held), address=bound)
         address = await self._find(held, last, waited, is_running=True)
         return "" if address == bound else address
 
@@ -196,6 +197,17 @@ class AddressFinder:
             await cancel_and_wait(*tasks)
             await listener.close()
         return verdict
+
+
+def without_former_self(held: Credentials, address: str) -> Credentials:
+    """``held``, with nobody to join if this only server knows just its own former address."""
+    place = held.grant.placement
+    if not place.server or len(place.join) != 1 or ip_address(address).is_loopback:
+        return held
+    former = set(agent_ca.inspect(held.chain).addresses) - {address}
+    if parse_address(place.join[0], 0)[0] not in former:
+        return held
+    return replace(held, grant=replace(held.grant, placement=replace(place, join=())))
 
 
 class _Call(asyncio.Protocol):

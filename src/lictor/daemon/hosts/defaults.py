@@ -59,20 +59,23 @@ class HostDefaults:
             return {}  # `lictor validate` may run as another user; a start fails with the reason
         if is_start and self._held and self._held.enrollment and not given.get("bind_addr"):
             require_same_host(self._held.grant.placement, given["data_dir"], given)  # at once
-            self._address = asyncio.run(self._find_address(given, interfaces))
+            asyncio.run(self._find_address(self._held, given, interfaces))
         if self._address and not given.get("bind_addr"):
             given = {**given, "bind_addr": self._address}
         return enrolled_defaults(self._held, given, interfaces, self._route)
 
-    async def _find_address(self, given: Mapping[str, Any], interfaces: Interfaces) -> str:
-        from .address_finder import AddressFinder  # loads cryptography
+    async def _find_address(
+        self, held: Credentials, given: Mapping[str, Any], interfaces: Interfaces
+    ) -> None:
+        from .address_finder import AddressFinder, without_former_self  # loads cryptography
 
         self.address_finder = lambda it: AddressFinder(given, it, interfaces, source_address)
         with _runtime() as runtime:
             try:
-                return await self.address_finder(runtime).wait(_report)
+                self._address = await self.address_finder(runtime).wait(_report)
             except OSError as error:
                 raise InvalidConfig(f"Cannot find this host's address: {error}") from error
+        self._held = without_former_self(held, self._address)
 
 
 def source_address(server: str) -> str:
