@@ -127,7 +127,7 @@ def load(
         for tag, address in given.get("tagged_addresses", {}).items()
         if config.tagged_addresses[tag] != address
     )
-    warnings.extend(notices(config))
+    warnings.extend(notices(config, is_enrolled=bool(merged) and not dev))
     warnings.extend(open_port_warnings(config, names=names))
     return Loaded(config, tuple(warnings))
 

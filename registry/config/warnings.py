@@ -28,11 +28,11 @@ _CHECK_TYPES: Final = {
 """The keys that select a check's type, and their API names, in order of precedence."""
 
 
-def notices(config: AgentConfig) -> Iterator[str]:
-    """Yields the warnings."""
+def notices(config: AgentConfig, *, is_enrolled: bool = False) -> Iterator[str]:
+    """Yields the warnings. An enrolled host has its tokens from the cluster."""
     yield from _about_names(config)
     yield from _about_servers(config)
-    yield from _about_secondary(config)
+    yield from _about_secondary(config, is_enrolled=is_enrolled)
     election = max_election_timeout(config.performance.raft_multiplier)
     if config.performance.rpc_hold_timeout < election:
         yield (
@@ -82,9 +82,12 @@ def _about_names(config: AgentConfig) -> Iterator[str]:
         yield f"{unseen} use at most 63 bytes"
 
 
-def _about_secondary(config: AgentConfig) -> Iterator[str]:
+def _about_secondary(config: AgentConfig, *, is_enrolled: bool) -> Iterator[str]:
     if config.server and config.primary_datacenter != config.datacenter:
-        for problem in (*_wan_problems(config), *_acl_problems(config.acl)):
+        for problem in (
+            *_wan_problems(config),
+            *_acl_problems(config.acl, is_enrolled=is_enrolled),
+        ):
             yield f'primary_datacenter is "{config.primary_datacenter}", but {problem}'
 
 
@@ -98,7 +101,7 @@ def _wan_problems(config: AgentConfig) -> Iterator[str]:
         )
 
 
-def _acl_problems(acl: ACLConfig) -> Iterator[str]:
+def _acl_problems(acl: ACLConfig, *, is_enrolled: bool) -> Iterator[str]:
     if not acl.enabled:
         if acl.tokens.replication or acl.enable_token_replication:
             yield (
@@ -106,7 +109,7 @@ def _acl_problems(acl: ACLConfig) -> Iterator[str]:
                 "sent. A primary with ACLs refuses to replicate to this datacenter."
             )
         return
-    if not acl.tokens.replication:
+    if not (acl.tokens.replication or is_enrolled):
         yield (
             "acl.tokens.replication is not set: nothing is replicated, and no mesh certificate is "
             'signed here, until it is. It takes a token of that datacenter with acl = "write", '

@@ -10,6 +10,7 @@ from lictor.raft.membership import Configuration
 
 MAX_LAG: Final = 2.0
 """Seconds by which the state of a server that has caught up may be behind the leader's."""
+AWAITS_REMOVAL: Final = "the dead server that it replaces is still a voter"
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,7 +42,6 @@ def server_unready(state: ServerState) -> str:
         "it has no vote yet": state.raft_id not in place,
         "the servers do not know its present address yet": not (is_recorded and state.is_known),
         "the other servers do not reach it by gossip": not (state.is_reached or is_alone),
-        "the dead server that it replaces is still a voter": state.awaits_removal
-        and not state.is_read_replica,
+        AWAITS_REMOVAL: state.awaits_removal and not state.is_read_replica,
     }
     return next((reason for reason, holds in reasons.items() if holds), "")

@@ -198,7 +198,7 @@ def _conclude(
             echo("Once all agents run: `lictor init -finish`, and `lictor operator format hold`.")
         return
     resolves = not resolver_obstacle(facts, config)
-    await_member(config, resolves=resolves, timeout=timeout)
+    await_member(config, resolves=resolves, timeout=timeout, is_new=source is Source.INVITATION)
     echo(f"{agent} {verdict(config, resolves=resolves)}")
     if source is Source.NEW_CLUSTER:
         echo(

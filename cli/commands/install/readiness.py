@@ -2,24 +2,37 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic  # noqa: TID251 - a command has no Runtime
+from typing import Final
 
 from lictor.cli.commands.init.access import retry
-from lictor.client.errors import AgentError
+from lictor.client.errors import AgentError, NotFound, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.daemon.hosts.copies import read_refusal
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.server.readiness import AWAITS_REMOVAL
 
 from . import system
+from .closed_ports import closed_own_ports, closed_primary_ports
 from .layout import AGENT_UNIT
 from .plan import local
 
+READY: Final = "/v1/lictor/ready"
+FIREWALL_WAIT: Final = 10.0
+"""Seconds after which a new server stops waiting, if the servers cannot connect to it."""
 
-def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None:
-    """Wait for a leader, a server's place in Raft and, if ``resolves``, a name. Raises Failure."""
+
+def await_member(
+    config: AgentConfig, *, resolves: bool, timeout: float, is_new: bool = False
+) -> None:
+    """Wait until the agent is ready and, if ``resolves``, a name resolves. Raises Failure.
+
+    A secondary's server that ``is_new`` must also join the primary, which has its tokens.
+    """
 
     def check(request_timeout: float) -> None:
         if refusal := read_refusal(Path(config.data_dir), Path.read_bytes):
@@ -27,15 +40,27 @@ def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None
         if not system.unit_state(AGENT_UNIT).is_active:
             raise system.unit_failure("Error: the agent has stopped", AGENT_UNIT)
         if config.listeners.http:
-            _check_raft(config, request_timeout)
+            _check_ready(config, request_timeout, needs_primary=is_new)
         if resolves:
             _check_name(f"consul.service.{config.domain}")
 
+    deadline = monotonic() + timeout
     try:
-        retry(check, monotonic() + timeout)
+        try:
+            retry(check, min(deadline, monotonic() + FIREWALL_WAIT))
+        except AgentError:
+            if is_new and config.server and _closed_ports(config):
+                raise
+            retry(check, deadline)
     except AgentError as error:
-        message = f"Error: the agent runs, but is not ready: {error}"
-        raise system.unit_failure(message, AGENT_UNIT) from error
+        raise _not_ready(config, error) from error
+
+
+def _not_ready(config: AgentConfig, error: AgentError) -> Failure:
+    message = f"Error: the agent runs, but is not ready: {error}"
+    if closed := _closed_ports(config):
+        return Failure(message, *closed, "Then run this command again.")
+    return system.unit_failure(message, AGENT_UNIT)
 
 
 def programs_resolve(config: AgentConfig) -> bool:
@@ -49,6 +74,8 @@ def programs_resolve(config: AgentConfig) -> bool:
 
 def verdict(config: AgentConfig, *, resolves: bool) -> str:
     """The end of a sentence about a member, after a lookup as programs do it."""
+    if closed := _closed_ports(config):
+        return f"runs, but is not fully connected. {' '.join(closed)}"
     if not config.listeners.dns or programs_resolve(config):
         return "is ready."
     remedy = (
@@ -59,8 +86,39 @@ def verdict(config: AgentConfig, *, resolves: bool) -> str:
     return f"runs, but programs do not resolve {name}.{remedy if resolves else ''}"
 
 
+def _agent(config: AgentConfig) -> HTTPClient:
+    return HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+
+
+def _closed_ports(config: AgentConfig) -> list[str]:
+    found = closed_own_ports(config)
+    with suppress(AgentError):  # the wait reports it
+        if not config.listeners.http or not _lacks_primary(config, FIREWALL_WAIT):
+            return found
+    return found + closed_primary_ports(config)
+
+
+def _lacks_primary(config: AgentConfig, timeout: float) -> bool:
+    if not config.server or config.primary_datacenter == config.datacenter:
+        return False
+    names = _agent(config).get("/v1/catalog/datacenters", timeout=timeout).decode(list[str])
+    return config.primary_datacenter not in names
+
+
+def _check_ready(config: AgentConfig, timeout: float, *, needs_primary: bool) -> None:
+    try:
+        _agent(config).get(READY, timeout=timeout)
+    except NotFound:  # an agent of 0.5.0 or older runs until it is restarted
+        _check_raft(config, timeout)
+    except Refused as error:
+        if AWAITS_REMOVAL not in error.body:  # that removal may be the operator's next step
+            raise AgentError(error.body.removeprefix("not ready: ")) from error
+    if needs_primary and _lacks_primary(config, timeout):
+        raise AgentError(f"it has not joined the primary {config.primary_datacenter}")
+
+
 def _check_raft(config: AgentConfig, timeout: float) -> None:
-    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+    agent = _agent(config)
     if not agent.get("/v1/status/leader", timeout=timeout).decode(str):
         raise AgentError("it has no leader; check that the servers run and their ports are open")
     if config.server:

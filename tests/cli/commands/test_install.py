@@ -2,6 +2,7 @@
 
 import os
 import socket
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -33,6 +34,7 @@ from lictor.registry.hosts.certificates import Pair
 from lictor.registry.hosts.credentials import Credentials, Enrollment
 from lictor.registry.hosts.invitation_text import InvitationText
 from lictor.registry.hosts.messages import Grant, Placement
+from lictor.registry.server.readiness import AWAITS_REMOVAL
 
 RUNNING = Unit(is_active=True, is_enabled=True, has_process=True)
 BARE = Facts(
@@ -236,6 +238,39 @@ def test_the_wait_ends_when_the_agent_turns_out_to_be_a_copy(tmp_path, monkeypat
 
 
 @pytest.mark.parametrize(
+    ("status", "body", "datacenters", "complaint"),
+    [
+        (200, "ready", ["dc1", "dc2"], None),
+        (404, "", ["dc1", "dc2"], None),
+        (503, f"not ready: {AWAITS_REMOVAL}", ["dc1", "dc2"], None),
+        (503, "not ready: nobody reaches it", ["dc1", "dc2"], "nobody reaches it"),
+        (200, "ready", ["dc2"], "primary dc1"),
+    ],
+)
+def test_a_leader_alone_makes_no_member_ready(
+    agent, reply, tmp_path, monkeypatch, status, body, datacenters, complaint
+):
+    monkeypatch.setattr(system, "unit_state", lambda _: RUNNING)
+    monkeypatch.setattr(system, "run", lambda *_: "")
+    agent.answers["GET /v1/lictor/ready"] = reply(status, body.encode())
+    agent.answers["GET /v1/status/leader"] = "10.0.0.1:8300"
+    agent.answers["GET /v1/status/peers"] = [["10.0.0.1:8300"]]
+    agent.answers["GET /v1/catalog/datacenters"] = [datacenters]
+    off, http = Listen("127.0.0.1", -1), Listen("127.0.0.1", int(agent.address.split(":")[1]))
+    config = AgentConfig(
+        data_dir=str(tmp_path),
+        listeners=Listeners(rpc=off, serf_lan=off, serf_wan=off, http=(http,)),
+        server=True,
+        advertise_lan="10.0.0.1",
+        datacenter="dc2",
+        primary_datacenter="dc1",
+    )
+    with pytest.raises(Failure, match=complaint) if complaint else nullcontext():
+        await_member(config, resolves=False, timeout=0, is_new=True)
+    assert "GET /v1/lictor/ready" in agent.requests
+
+
+@pytest.mark.parametrize(
     ("request_", "credentials", "cause"),
     [
         (NEW, {"adopted_key_id": ""}, "data of"),
@@ -383,3 +418,14 @@ def test_it_needs_root_and_systemd(lictor, monkeypatch, tmp_path, uid, cause):
     monkeypatch.setattr(command, "SYSTEMD_RUNTIME", tmp_path / "absent")
     outcome = lictor("install", "-new-cluster", "-dry-run")
     assert (outcome.code, outcome.stdout, cause in outcome.stderr) == (1, "", True)
+
+
+def test_an_enrolled_server_of_a_secondary_needs_no_replication_token_in_a_file():
+    place = Placement(name="s1", datacenter="dc2", server=True, primary_datacenter="dc1")
+    grant = Grant(placement=place, generation=1, issued_at=0, roots=(), signing_key_id="")
+    held = Credentials(
+        key="", key_root_id="", grant=grant, enrollment=Enrollment(address="10.0.0.1")
+    )
+    _, warnings = preview(Request(), replace(BARE, credentials=held), Source.EXISTING)
+    assert [each for each in warnings if "retry_join_wan" in each]
+    assert not [each for each in warnings if "tokens.replication" in each]
