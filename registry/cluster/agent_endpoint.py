@@ -55,6 +55,7 @@ class AgentEndpoint:
         clients: AgentReports,
         peers: Callable[[], list[Peer]],
         autopilot: AutopilotLoop,
+        releases: Callable[[], dict[str, str]],
     ) -> None:
         """``node`` and ``health`` are this server's own."""
         self._clock = clock
@@ -64,6 +65,7 @@ class AgentEndpoint:
         self._clients = clients
         self._peers = peers
         self._autopilot = autopilot
+        self._releases = releases
 
     @operation(acl=_may_report, at="leader")
     async def report_agent(self, request: ReportAgent, _: Sender) -> bool:
@@ -81,7 +83,9 @@ class AgentEndpoint:
         clients = tuple(self._clients.listed(leading_for=self._autopilot.leading_for))
         peers = sorted(self._peers(), key=lambda each: each.node)
         servers = await asyncio.gather(*(self._ask(peer, sender.secret) for peer in peers))
-        return Agents((*(self._with_offset(one) for each in servers for one in each), *clients))
+        reports = *(self._with_offset(one) for each in servers for one in each), *clients
+        releases = self._releases()
+        return Agents(tuple(replace(it, release=releases.get(it.node, "")) for it in reports))
 
     def _with_offset(self, report: AgentReport) -> AgentReport:
         if report.node == self._node:

@@ -39,7 +39,7 @@ from lictor.runtime.logs.path_failures import PathFailures
 from lictor.runtime.tasks import cancel_and_wait
 
 from .cloud_join import join_addresses
-from .failing_paths import Port, addresses_of, failing_paths
+from .failing_paths import Port, addresses_of, pool_paths, with_wan_paths
 from .identity import ClusterIdentity
 from .primary_tag import PrimaryTag
 
@@ -282,8 +282,12 @@ class Cluster(ABC):
     def measurements(self) -> Measurements:
         """What this agent has seen, for ``lictor doctor``."""
         failures = {port: each.recent() for port, each in self._path_failures.items()}
-        members = self._pool.members() if any(failures.values()) else ()
-        paths = failing_paths(failures, members, now=self._clock.now())
+        now = self._clock.now()
+        paths = pool_paths(self._pool, failures, now=now)
+        if self.federation is not None:
+            wan = self.federation.pool
+            found = pool_paths(wan, {"gossip": wan.failures.recent()}, now=now)
+            paths = with_wan_paths(paths, found)
         return Measurements(wall=self._clock.wall(), paths=paths)
 
     def areas(self) -> list[Area]:

@@ -1,12 +1,15 @@
-"""An agent's failed connections as it reports them, with the members that they were for. Pure."""
+"""An agent's failed connections as it reports them, with the members that they were for."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Literal, TypeAlias
 
+from msgspec.structs import replace
+
 from lictor.registry.membership.addresses import Address
 from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.membership.pool import Pool
 from lictor.registry.model.agent_health import MAX_PATHS, FailingPath
 from lictor.registry.model.server_tags import server_info
 from lictor.runtime.conditions import redacted
@@ -47,3 +50,26 @@ def failing_paths(
             )
             paths.append(path)
     return tuple(sorted(paths, key=lambda it: (not it.is_alive, it.age))[:MAX_PATHS])
+
+
+def pool_paths(
+    pool: Pool, failures: Mapping[Port, Mapping[Address, Failure]], *, now: float
+) -> tuple[FailingPath, ...]:
+    """The first few of ``failures``, and then of the live members that UDP does not reach."""
+    blocked = {
+        address: Failure("no answer over UDP", is_stalled=False, since=since, last=now)
+        for address, since in pool.udp_blocked().items()
+    }
+    members = pool.members() if blocked or any(failures.values()) else ()
+    by_udp = failing_paths({"gossip": blocked}, members, now=now)
+    live = (replace(each, is_udp=True) for each in by_udp if each.is_alive)
+    return (*failing_paths(failures, members, now=now), *live)[:MAX_PATHS]
+
+
+def with_wan_paths(
+    lan: tuple[FailingPath, ...], wan: Iterable[FailingPath]
+) -> tuple[FailingPath, ...]:
+    """The paths of both pools. Each pool has at least half of the room."""
+    marked = [replace(each, is_wan=True) for each in wan]
+    del marked[max(MAX_PATHS // 2, MAX_PATHS - len(lan)) :]
+    return (*lan[: MAX_PATHS - len(marked)], *marked)

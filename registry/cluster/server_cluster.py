@@ -39,6 +39,7 @@ from lictor.registry.model.server_tags import (
     ServerInfo,
     has_snapshot,
     memory_of,
+    release_of,
     server_info,
 )
 from lictor.registry.server.readiness import ServerState, server_unready
@@ -216,6 +217,7 @@ class ServerCluster(Cluster):
             clients=self._clients,
             peers=operator.peers,
             autopilot=self._autopilot,
+            releases=lambda: {it.name: release_of(it.tags) for it in self._pool.members()},
         )
         server.operations.register(operator)
         server.operations.register(agents)

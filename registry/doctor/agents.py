@@ -14,7 +14,8 @@ from lictor.runtime.conditions import FAILED_RELOAD, PENDING_RESTART
 
 from .calls import PROXY
 from .cluster import first_names, require_all_agents
-from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
+from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
+from .federation import lacks_primary
 from .host_advice import token_fix
 
 MAX_DNS_TOKENS: Final = 8
@@ -84,10 +85,20 @@ def _health(facts: Facts) -> Iterator[tuple[str, AgentHealth]]:
             yield report.node, report.health
 
 
+def _require_acls(facts: Facts) -> None:
+    """Raise Skipped in a secondary that cannot know its agents' tokens, however good they are."""
+    if lacks_primary(facts):
+        own = known(facts.datacenters)[facts.datacenter]
+        streams = [own.stopped_acls] if isinstance(own.streams, Unknown) else own.streams
+        if any(it and it.name == "acl" and not it.last_success for it in streams):
+            raise Skipped("tokens cannot be checked until this datacenter has joined its primary")
+
+
 def unsynced_agents(facts: Facts) -> Iterator[Finding]:
     """Every agent keeps the catalog in sync."""
     if facts.no_leader:
         raise Skipped("no agent can sync without a leader")
+    _require_acls(facts)
     for node, health in _health(facts):
         if (fault := health.sync) is not None:
             cause, fix = SYNC_FAULTS[fault.kind]
@@ -124,6 +135,7 @@ def _unconfirmed(node: str, health: AgentHealth) -> Iterator[Finding]:
 
 def unanswered_names(facts: Facts) -> Iterator[Finding]:
     """The DNS of every agent finds the healthy services."""
+    _require_acls(facts)
     by_fault: dict[tuple[str, str], list[str]] = defaultdict(list)
     by_rules: dict[tuple[ReadRule, ...], list[str]] = defaultdict(list)
     unknown = ""

@@ -91,6 +91,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "certificate-not-yet-valid": certificates.postdated_certificates,
     },
     "hosts": {
+        "host-absent": hosts.absent_hosts,
         "host-renewal-overdue": hosts.overdue_renewals,
         "agent-ca-needs-rotation": hosts.agent_ca,
         "rotation-stuck": hosts.stuck_rotation,

@@ -76,7 +76,7 @@ def _without_leader(facts: Facts, measured: dict[str, Measurements]) -> Finding:
         causes.append(f"servers alive in gossip: {first_names(alive)}")
     for node, each in measured.items():
         for path in each.paths:
-            if path.port == "server" or path.peer in failed or not path.peer:
+            if path.port == "server" or path.peer in failed or not (path.peer or path.is_wan):
                 causes.append(paths.describe(node, path))
                 fixes += [paths.advice(path)] if path.is_alive or path.is_stalled else []
     if facts.is_own_certificate_early:
@@ -156,6 +156,19 @@ def unreachable_servers(facts: Facts) -> Iterator[Finding]:
                 f"the cluster instead, remove it with {removal(facts, server.name, command)}."
             )
         yield error(server.name or server.address, cause, fix)
+    yield from _unadded_servers(facts)
+
+
+def _unadded_servers(facts: Facts) -> Iterator[Finding]:
+    """The leader adds a new server to Raft only once it has called it."""
+    added = {server.name for server in known(facts.servers)}
+    agents = () if isinstance(facts.agents, Unknown) else facts.agents
+    leaders = {each.node for each in agents if each.is_leader}
+    for node, measured in paths.measurements(facts):
+        for path in measured.paths if node in leaders else ():
+            if path.port == "server" and path.is_alive and path.peer not in added:
+                cause = f"it is alive in gossip, but has no vote: {paths.describe(node, path)}"
+                yield error(path.peer, cause, paths.advice(path))
 
 
 def lagging_servers(facts: Facts) -> Iterator[Finding]:

@@ -107,6 +107,8 @@ class ManagedHosts:
     """The hosts of this datacenter, by name in lower case."""
     progress: RotationProgress | Unknown | None
     """``None`` if no rotation is in progress."""
+    remote_servers: Sequence[HostInfo] = ()
+    """The servers of the other datacenters."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,8 +12,22 @@ from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.responses import CARoots
 
+from . import paths
 from .certificates import expiring
-from .facts import Datacenter, Facts, Finding, Skipped, Unknown, each_known, error, known, warning
+from .cluster import first_names
+from .facts import (
+    Datacenter,
+    Facts,
+    Finding,
+    ManagedHosts,
+    Skipped,
+    Unknown,
+    each_known,
+    error,
+    known,
+    warning,
+)
+from .host_advice import JOIN_TIME
 
 MAX_LAG: Final = 30.0
 """Seconds."""
@@ -29,6 +44,12 @@ CONTENTS: Final = {
 """What each stream replicates."""
 
 JOIN: Final = "`lictor operator federation join`"
+OPEN_WAN_PORT: Final = "Start its servers, and open their WAN gossip port for TCP and UDP."
+NEW_ADDRESSES: Final = "If they have new addresses, set retry_join_wan to one, and restart."
+CHECK_JOIN: Final = (
+    "Check primary_datacenter and retry_join_wan, and that both datacenters have the same gossip "
+    "key."
+)
 REPLICATION_SETUP: Final = (
     'Create a global token with acl = "write" in {primary}. Set it on each server of {secondary} '
     "as acl.tokens.replication, or with `lictor acl set-agent-token replication`."
@@ -72,18 +93,17 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
         primary = _own(facts).primary
         report = error if primary in {facts.datacenter, other.name} else warning
         if other.status == "missing":
-            yield error(
-                other.name,
-                "it is the primary_datacenter, but none of its servers is in the WAN pool",
-                "Start its servers. Check primary_datacenter and retry_join_wan, and that both "
-                "datacenters have the same gossip key.",
-            )
+            cause = "it is the primary_datacenter, but none of its servers is in the WAN pool"
+            if seen := other.error or paths.unjoined_wan_addresses(paths.measurements(facts)):
+                yield error(other.name, f"{cause}: {seen}", f"{OPEN_WAN_PORT} {NEW_ADDRESSES}")
+            else:
+                yield error(other.name, cause, f"Start its servers. {CHECK_JOIN}")
         elif other.status == "failed":
             yield report(
                 other.name,
                 "all its servers have failed in the WAN pool",
                 "Start them, and open their WAN gossip port for TCP and UDP. If it is gone for "
-                "good, remove each with `lictor force-leave -wan`.",
+                f"good, remove each with `lictor force-leave -wan`. {NEW_ADDRESSES}",
             )
         elif other.status == "unreachable":
             yield report(
@@ -92,6 +112,31 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
                 "Run `lictor doctor` there. If it has a leader, open its server port to these "
                 "servers, and compare the TLS settings.",
             )
+    yield from _unjoined_datacenters(facts)
+
+
+def _unjoined_datacenters(facts: Facts) -> Iterator[Finding]:
+    """Those that have enrolled servers, none of which gossip knows."""
+    waiting: dict[str, list[str]] = defaultdict(list)
+    for host in facts.hosts.remote_servers if isinstance(facts.hosts, ManagedHosts) else ():
+        is_due = facts.now - host.enrolled_at > JOIN_TIME
+        if is_due and host.datacenter not in known(facts.datacenters):
+            waiting[host.datacenter].append(host.name)
+    for name, servers in waiting.items() if not lacks_primary(facts) else ():
+        yield (error if _own(facts).primary == facts.datacenter else warning)(
+            name,
+            f"it has enrolled servers, but none is in the WAN pool: {first_names(servers)}",
+            "Start them, and open the WAN gossip port (by default 8302) between the datacenters "
+            "for TCP and UDP. If the primary has new addresses, set retry_join_wan to one of them "
+            "on a server there, and restart it. If the datacenter is gone for good, remove its "
+            "hosts with `lictor host remove`.",
+        )
+
+
+def lacks_primary(facts: Facts) -> bool:
+    """Whether this is a secondary that has not joined its primary."""
+    found = () if isinstance(facts.datacenters, Unknown) else facts.datacenters.values()
+    return any(each.status == "missing" for each in found)
 
 
 def different_primaries(facts: Facts) -> Iterator[Finding]:

@@ -8,6 +8,9 @@ from lictor.shell import command_line
 
 from .facts import Facts, ManagedHosts
 
+JOIN_TIME: Final = 30
+"""Seconds after its enrollment by which a host should have joined."""
+
 ENROLL_AGAIN: Final = (
     "If a token that the cluster gave this host was deleted, run `lictor host remove` instead, "
     "and enroll it again with `lictor host invite`."

@@ -9,12 +9,14 @@ from typing import Final
 from lictor.registry.compat import durations
 from lictor.registry.config.tls_files import RENEWAL_WARNING
 from lictor.registry.limits.budget import metered
+from lictor.registry.membership.addresses import parse_address
 from lictor.registry.model.rotation import WaitingFor
 from lictor.shell import command_line
 
 from .certificates import expiring
 from .cluster import MAX_NAMES, self_checks
-from .facts import Facts, Finding, Skipped, known, warning
+from .facts import Facts, Finding, Skipped, Unknown, known, warning
+from .host_advice import JOIN_TIME
 
 STUCK_AFTER: Final = 900
 """Seconds from the start of a rotation."""
@@ -67,6 +69,28 @@ def overdue_renewals(facts: Facts) -> Iterator[Finding]:
 
 def _overdue(facts: Facts, name: str, expiry: int, lifetime: int, fix: str) -> Iterator[Finding]:
     return expiring(name, expiry, facts.now, fix, within=lifetime * RENEWAL_WARNING)
+
+
+def absent_hosts(facts: Facts) -> Iterator[Finding]:
+    """Every enrolled host has joined, also after a rebuild of the servers."""
+    if (managed := known(facts.hosts)) is None:
+        return
+    servers = () if isinstance(facts.servers, Unknown) else facts.servers
+    address = next((parse_address(it.address, 0)[0] for it in servers if it.reachable), "ADDRESS")
+    members = () if isinstance(facts.members, Unknown) else facts.members
+    gossiping = {each.name.lower() for each in members}
+    for name, host in metered(managed.local.items()):
+        is_behind = host.generation < managed.ca.generation  # one that has left is not missed
+        is_due = facts.now - host.enrolled_at > JOIN_TIME
+        if host.status == "absent" and is_behind and is_due and name not in gossiping:
+            remove = command_line("lictor host remove {}", host.name)
+            yield warning(
+                host.name,
+                "it is enrolled, but is no member, and has not fetched its present credentials",
+                "Start it, and open its gossip port. If it knows only former addresses of the "
+                f'servers, give it retry_join = ["{address}"], and restart it. If it is gone for '
+                f"good, run `{remove}`.",
+            )
 
 
 def agent_ca(facts: Facts) -> Iterator[Finding]:

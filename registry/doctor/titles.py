@@ -44,6 +44,7 @@ FAULTS: Final = {
     "proxy-certificate-expiring": "A proxy has not renewed its certificate",
     "gateway-certificate-expiring": "An API gateway's certificate needs renewal",
     "certificate-not-yet-valid": "A certificate is not valid yet",
+    "host-absent": "An enrolled host has not joined",
     "host-renewal-overdue": "A host has not renewed its certificate",
     "agent-ca-needs-rotation": "The agent CA must be rotated",
     "rotation-stuck": "A rotation of the gossip key or the agent CA is stuck",

@@ -5,15 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Final
 
+from lictor.connect.discovery.route_labels import router_labels
+from lictor.connect.discovery.traffic_entries import ServiceRouter
 from lictor.connect.traffic.telemetry import Edge
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
-from .cluster import first_names
-from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
+from .cluster import MAX_NAMES, first_names
+from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
 
@@ -32,11 +35,11 @@ NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies report no failed conn
 def failing_edges(facts: Facts) -> Iterator[Finding]:
     """Recent calls between services do not all fail."""
     explained = {it.service for it in known(facts.traffic).protocols if it.problem == "mismatch"}
+    faults = list(_faults(facts))
     failing = [
         (f"{edge.source} => {edge.destination}", edge)
         for edge in metered(known(facts.traffic).edges)
-        if edge.failures >= max(MIN_REQUESTS, NEARLY_ALL * (edge.requests - edge.denied))
-        and edge.destination not in explained
+        if edge.failures >= MIN_REQUESTS and edge.destination not in explained
     ]
     # a missing upstream is only a warning, and so would be listed after the errors that it causes
     causes: dict[str, Finding] = {}
@@ -47,6 +50,15 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     }
     for subject, edge in sorted(failing, key=lambda it: it[0] not in causes):
         count = f"{edge.failures} of {_recent(edge)} failed"
+        is_total = edge.failures >= NEARLY_ALL * (edge.requests - edge.denied)
+        if injected := [text for services, text in faults if edge.destination in services]:
+            yield (error if is_total else warning)(
+                subject,
+                f"{count}, and {'; '.join(injected[:MAX_NAMES])}",
+                "If that test is over, write the router again without its Fault.",
+            )
+        if not is_total:
+            continue
         if found := causes.get(subject):
             yield error(subject, f"{found.cause}; {count}", found.fix)
         elif onward := denied.get(edge.destination):
@@ -58,7 +70,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
                 f"If {quote(caller)} needs {quote(callee)}, `{explain}` names the rule to change. "
                 "Otherwise tap the calls, and read the application's logs.",
             )
-        else:
+        elif not injected:
             yield error(
                 subject,
                 count,
@@ -67,6 +79,22 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
                 "calls, check that it listens at its sidecar's local_service_port.",
             )
     _require_all_edges(facts)
+
+
+def _faults(facts: Facts) -> Iterator[tuple[set[str], str]]:
+    """Each route that fails calls on purpose: the services that they count for, and its fault."""
+    entries = () if isinstance(facts.entries, Unknown) else facts.entries
+    for router in (each for each in metered(entries) if isinstance(each, ServiceRouter)):
+        routes = router.routes or ()
+        for route, label in zip(routes, router_labels(routes), strict=True):
+            to = route.destination
+            abort = to.fault.abort if to and to.fault else None
+            if to and abort and abort.percent and abort.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                text = (
+                    f"service-router/{router.name} has a Fault that answers {abort.percent:g} % "
+                    f'of the route "{label}" with status {abort.status}'
+                )
+                yield {router.name, to.service}, text
 
 
 def wrong_protocols(facts: Facts) -> Iterator[Finding]:

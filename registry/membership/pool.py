@@ -387,6 +387,10 @@ class Pool:
         """The advertised address."""
         return self._serf.swim.own.address
 
+    def udp_blocked(self) -> dict[Address, float]:
+        """Since when the members at these addresses have answered no direct UDP probe."""
+        return self._serf.swim.prober.udp_misses.blocked()
+
     @property
     def is_reached(self) -> bool:
         """Whether the other members have this one as alive, at its address."""

@@ -79,6 +79,10 @@ class FailingPath(Record, frozen=True, kw_only=True):
     """From the first failure to the last."""
     age: int
     """Seconds since the last failure."""
+    is_wan: bool = False
+    """Whether the address is one of the WAN pool."""
+    is_udp: bool = False
+    """Whether only the direct UDP probes fail."""
 
     @property
     def is_lasting(self) -> bool:

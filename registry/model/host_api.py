@@ -48,7 +48,7 @@ class Releases(Record, frozen=True, kw_only=True):
     """The releases of Lictor in one datacenter, as gossip tells them."""
 
     datacenter: str
-    """That of the agent that answers."""
+    """The datacenter that these nodes belong to."""
     nodes: dict[str, str]
     """By node name, the release that the agent runs or last ran; empty if it is not known."""
 

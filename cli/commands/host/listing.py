@@ -34,7 +34,7 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
     A host is absent if it has left or never joined. Its credentials are behind
     until it has fetched the latest change, such as a step of a rotation.
-    Its release is known only to the agents of its own datacenter.
+    A host of another datacenter has a release only while it is alive.
 
     $ lictor host list
     """
@@ -44,6 +44,12 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
         generation = agent.get(AGENT_CA).decode(AgentCA).generation
         hosts = _with_remote_statuses(agent, agent.get(HOSTS).decode(list[HostInfo]))
         releases = _releases(agent)
+        asked = {datacenter for datacenter, _ in releases}
+        for name in {it.datacenter for it in hosts if it.status == "alive"} - asked:
+            try:
+                releases |= _releases(agent, name)
+            except AgentError as error:
+                echo(f"Warning: the releases in {name} are not known: {error}", err=True)
     rows = [(host, releases.get((host.datacenter, host.name.lower()), "")) for host in hosts]
     if as_json:
         echo_data(to_json([msgspec.to_builtins(host) | {"Release": it} for host, it in rows]))
@@ -53,10 +59,11 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     echo_block(columns([(*head, "Release"), *lines]))
 
 
-def _releases(agent: HTTPClient) -> dict[tuple[str, str], str]:
+def _releases(agent: HTTPClient, datacenter: str = "") -> dict[tuple[str, str], str]:
     """By datacenter, and name in lower case."""
     try:
-        found = agent.get("/v1/lictor/releases").decode(Releases)
+        query = {"dc": datacenter} if datacenter else {}
+        found = agent.get("/v1/lictor/releases", query, timeout=REMOTE_TIMEOUT).decode(Releases)
     except NotFound:  # an agent of 0.4.0 or older
         return {}
     return {(found.datacenter, name.lower()): it for name, it in found.nodes.items()}

@@ -30,6 +30,7 @@ from .awareness import Awareness
 from .outbox import Outbox
 from .peers import Peer, Peers
 from .reachability import Reachability
+from .udp_misses import UDPMisses
 
 MAX_RELAYED = 1024
 """Limit on concurrent probes on behalf of other members."""
@@ -111,6 +112,7 @@ class Prober:
         self._relayed: dict[int, Relayed] = {}
         self._checks: dict[int, AddressCheck] = {}
         self.reachability = Reachability()
+        self.udp_misses = UDPMisses()
         self.awareness = Awareness(config.awareness_max_multiplier)
 
     def tick(self, now: float) -> None:
@@ -224,7 +226,9 @@ class Prober:
         self.awareness.change(max(0, missing))
         self._suspect(Suspect(probe.incarnation, probe.name, self._own.name), now)
 
-    def _succeed(self, probe: Probe, now: float) -> None:
+    def _succeed(self, probe: Probe, now: float, *, is_direct: bool = False) -> None:
+        if (peer := self._peers.by_name.get(probe.name)) is not None:
+            self.udp_misses.note(peer.address, is_direct=is_direct, now=now)
         self._outbox.note(Duration.PROBE, now - probe.sent)
         self._current = None
         self.reachability.acked_at = now
@@ -241,7 +245,8 @@ class Prober:
         """Handle the ack of a local or a relayed probe."""
         probe = self._current
         if probe is not None and probe.seq_no == ack.seq_no:
-            self._succeed(probe, now)
+            # A relayed ack has no payload, so one that has is direct and late.
+            self._succeed(probe, now, is_direct=not probe.indirect or bool(ack.payload))
             if not probe.indirect:
                 self._acked(probe.name, now - probe.sent, ack.payload)
             return

@@ -79,6 +79,8 @@ class AgentReport(Record, frozen=True, kw_only=True):
     clock_offset: float | None = None
     """Seconds by which its clock is ahead of the leader's, if it has not been set since the leader
     last read it; ``None`` if the leader never has."""
+    release: str = ""
+    """According to the leader's gossip; empty if it is not known."""
 
 
 class Agents(msgspec.Struct, frozen=True):

@@ -190,6 +190,20 @@ async def test_failing_calls_begin_with_the_upstream_that_has_no_instance(cluste
     assert first["Fix"].startswith("Start store")
 
 
+@pytest.mark.parametrize(("failures", "severity"), [(20, "error"), (5, "warning")])
+@simulated(1, **SAFE)
+async def test_failing_calls_name_an_injected_fault(cluster, failures, severity):
+    await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    route = {"Match": {"HTTP": {"PathPrefix": "/slow"}}}
+    route["Destination"] = {"Fault": {"Abort": {"Status": 500}}}
+    await put(cluster, "config", {"Kind": "service-router", "Name": "api", "Routes": [route]})
+    assert not await findings(cluster)
+    await put(cluster, "lictor/proxies", sent("web", "api", 20, Failures=failures))
+    (found,) = await finds(cluster, "traffic-failing")
+    assert found["Severity"] == severity
+    assert all(word in found["Cause"] for word in ("service-router/api", "Fault", "/slow"))
+
+
 @simulated(1, **SAFE)
 async def test_failing_calls_name_a_denied_call_of_their_destination(cluster):
     await intend(cluster, "web", "store", "deny")

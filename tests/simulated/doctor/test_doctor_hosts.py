@@ -3,11 +3,12 @@
 import asyncio
 
 import pytest
-from support.managed import ADOPT, Managed, adoption
+from support.managed import ADOPT, Managed, adoption, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 from support.simulated_metrics import findings, keep_scraping, scrape
 
+from lictor.raft.simulation.network import SimulatedNetwork
 from lictor.registry.doctor.checks import CHECKS
 from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.commands.base import SERVER
@@ -133,3 +134,76 @@ async def test_a_ca_without_its_key_and_a_member_without_a_record(cluster, tmp_p
     await site.start("c0")
     fix = (await until(site, "agent-not-syncing", "c0"))["Fix"]
     assert ("host invite" in fix, "token" in fix) == (True, False)
+
+
+def close_port(monkeypatch, world, name, port):
+    """Let a firewall drop the connections to ``port`` of a host. Clear the result to open it."""
+    closed, connect = {(world.host(name).address, port)}, SimulatedNetwork.connect_stream
+
+    async def filtered(self, factory, host, port, *, timeout):
+        if (host, port) in closed:
+            await asyncio.sleep(timeout)
+            raise TimeoutError
+        return await connect(self, factory, host, port, timeout=timeout)
+
+    monkeypatch.setattr(SimulatedNetwork, "connect_stream", filtered)
+    return closed
+
+
+@simulated()
+async def test_a_new_server_with_a_closed_server_port(cluster, world, tmp_path, monkeypatch):
+    site = await Managed(cluster, tmp_path).form()
+    closed = close_port(monkeypatch, world, "new", 8300)
+    await site.enroll("new", Server=True)
+    finding = await until(site, "server-unreachable", "new")
+    assert f"{world.host('new').address}:8300" in finding["Cause"]
+    closed.clear()
+    await until(site, "server-unreachable")
+
+
+@simulated()
+async def test_a_new_datacenter_behind_a_closed_wan_port(cluster, world, tmp_path, monkeypatch):
+    site = await Managed(cluster, tmp_path).form()
+    closed = close_port(monkeypatch, world, "s0", 8302)
+    far = await site.enroll("far", Server=True, Datacenter="dc2", BootstrapExpect=1)
+    assert "far" in (await until(site, "datacenter-unreachable", "dc2"))["Cause"]
+
+    far.tokens.root = "root"
+    for token in ("root", site.token, ""):
+        checks = (await cluster.call("far", "GET", "/v1/lictor/doctor", token=token))["Checks"]
+        errors = [it for it in checks if it["Status"] == "error"]
+        errors = [it for it in errors if it["Code"] != "token-reads-nothing"]
+        assert f"{world.host('s0').address}:8302" in errors[0]["Findings"][0]["Cause"], errors
+        assert "acl token create" not in str(checks)
+    closed.clear()
+    await until(site, "datacenter-unreachable")
+
+
+@simulated()
+async def test_a_host_that_has_not_followed_a_rebuild(cluster, world, tmp_path):
+    old = await Managed(cluster, tmp_path / "old").form()
+    await old.enroll("web")
+    await old.enroll("retired")
+    await old.until_confirmed()
+    await cluster.agents["retired"].leave()
+    await cluster.stop("retired")
+    await asyncio.sleep(40)
+    assert "host-absent" not in await found(old)
+    await cluster.apply(RemoveHost("dc1", "retired"))
+    archive = await cluster.snapshot("s0", token=old.token)
+    cluster.wipe("s0")
+    site = Managed(cluster, tmp_path / "new")
+    site.folders.add(servers=["n0"])
+    await site.start("n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", "/v1/snapshot", archive, at="n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", ADOPT, adoption(site.folders), at="n0")
+    cluster.names = ["n0"]
+    await cluster.servers["n0"].write(RemoveHost("dc1", "s0"))
+
+    address = world.host("n0").address
+    assert f'retry_join = ["{address}"]' in (await until(site, "host-absent", "web"))["Fix"]
+    cluster.crash("web")
+    await start_enrolled(cluster, "web", retry_join=[address])
+    await until(site, "host-absent")

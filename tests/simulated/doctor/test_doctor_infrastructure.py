@@ -11,6 +11,7 @@ from support.polling import eventually
 from support.simulated_acl import MANAGED, RECOVERY, ROOT
 from support.simulated_cluster import DAY, simulated
 
+from lictor.raft.simulation.network import SimulatedDatagrams
 from lictor.raft.simulation.streams import Pipe
 
 MEASURED = ("clock-offset", "path-failing", "raft-frequent-elections", "server-slow-flush")
@@ -105,6 +106,28 @@ async def test_only_the_path_between_the_leader_and_a_follower_is_cut(cluster, w
     world.heal()
     await asyncio.sleep(50)
     await assert_all_pass(cluster, leader)
+
+
+@pytest.mark.parametrize("others", [["s1"], ["s0", "s1", "s2"]])
+@simulated(3)
+async def test_a_firewall_drops_only_udp(cluster, world, monkeypatch, others):
+    await cluster.start_client()
+    pairs = [{world.host("c").address, world.host(name).address} for name in others]
+    send = SimulatedDatagrams.sendto
+
+    def filtered(self, data, addr=None):
+        if addr is None or {self.local[0], addr[0]} not in pairs:
+            send(self, data, addr)
+
+    monkeypatch.setattr(SimulatedDatagrams, "sendto", filtered)
+    found = await finding(cluster, "s0", "path-failing", "UDP", "s1 gets", "of c ")
+    assert found["Subject"] == "s1 to c"
+    listed = (await checks(cluster, "s0"))["path-failing"]["Findings"]
+    lan = {frozenset(it["Subject"].split(" to ")) for it in listed}
+    assert lan <= {frozenset({"c", name}) for name in others}
+    pairs.clear()
+    await asyncio.sleep(45)
+    await assert_all_pass(cluster, "s0")
 
 
 @simulated(3)

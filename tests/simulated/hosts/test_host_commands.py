@@ -9,6 +9,7 @@ from support.managed import Managed, enrollment
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
+from lictor import __version__
 from lictor.cli.commands.host import invitations
 
 
@@ -56,6 +57,7 @@ async def test_the_list_has_the_status_from_each_datacenter_that_answers(cluster
     assert (await host("ca")).text.encode() == site.folders.files["ca.pem"]
     listed = json.loads((await host("list", "-format=json")).text)
     assert [(it["Status"], it["Generation"]) for it in listed] == [("alive", 1)] * 2
+    assert [it["Release"] for it in listed] == [__version__] * 2
     cluster.crash("t0")
     rows = table(await host("list"), "Name")
     assert (rows["s0"]["Credentials"], rows["t0"]["Status"]) == ("current", "unknown")

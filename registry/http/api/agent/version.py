@@ -9,6 +9,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.host_api import Releases
+from lictor.registry.model.operator.agents import ListAgents
 
 route = RouteTable("lictor")
 
@@ -37,9 +38,18 @@ def read_version(request: Request) -> Reply[Versions]:
     local_acl=True,
     namespaced=False,
     since="lictor",
+    forward="reads",
 )
-def list_releases(request: Request) -> Reply[Releases]:
-    """Read the release of Lictor on each member of this agent's datacenter, by node name."""
+async def list_releases(request: Request) -> Reply[Releases]:
+    """Read the release of Lictor on each member of a datacenter, by node name.
+
+    Of another datacenter, it has only the live agents for which the token has ``agent:read``.
+    """
     request.require("operator", "", "read")
-    nodes = dict(sorted(request.agent.releases().items()))
-    return Reply.of(Releases(datacenter=request.config.datacenter, nodes=nodes))
+    if request.context.is_remote:
+        agents = (await request.server.operate(ListAgents())).agents
+        nodes = {each.node: each.release for each in agents}
+        datacenter = request.query.get("dc") or request.query.get("datacenter") or ""
+    else:
+        nodes, datacenter = request.agent.releases(), request.config.datacenter
+    return Reply.of(Releases(datacenter=datacenter, nodes=dict(sorted(nodes.items()))))

@@ -13,6 +13,7 @@ from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
 from lictor.registry.doctor.facts import Datacenter, Unknown, is_healthy
+from lictor.registry.doctor.paths import unjoined_wan_addresses
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.model.federation import FederationStatus, StreamReport
@@ -45,8 +46,15 @@ async def survey(
     datacenters = dict(zip(names, found, strict=True))
     primary = datacenters[own].primary
     if isinstance(primary, str) and primary not in datacenters:
-        datacenters[primary] = _silent(primary, "missing", "it is not in the WAN pool")
+        datacenters[primary] = _silent(primary, "missing", _wan_failures(context))
     return datacenters
+
+
+def _wan_failures(context: ServerContext) -> str:
+    """What this server has seen itself. It is public: without the primary, no token is valid."""
+    agent = None if context.is_remote else context.agent
+    measured = agent.reporter.health().measured if agent else None
+    return unjoined_wan_addresses([(context.config.node_name, measured)] if measured else [])
 
 
 async def instances_of(context: ServerContext, name: str) -> Sequence[CheckServiceNode] | Unknown:

@@ -252,7 +252,8 @@ async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     progress = await _or_unknown(server.operate(ReadRotation())) if ca.rotating else None
     hosts = (await server.read(ListHosts(own))).value
     local = {each.name.lower(): each for each in hosts if each.datacenter == own}
-    return ManagedHosts(ca=ca, local=local, progress=progress)
+    remote = [each for each in hosts if each.server and each.datacenter != own]
+    return ManagedHosts(ca=ca, local=local, progress=progress, remote_servers=remote)
 
 
 async def _migration(context: ServerContext) -> MigrationStatus:
