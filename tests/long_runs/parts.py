@@ -35,6 +35,13 @@ RELEASE_CHECK = [
         "rebuild", 210, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(
+        "addresses",
+        330,
+        "-m soak.hosts.addresses",
+        "nspawn debootstrap micromamba root",
+        limit=2700,
+    ),
+    light(
         "own-host", 330, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(

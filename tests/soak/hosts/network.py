@@ -84,12 +84,16 @@ class Host:
 
     def reboot(self, downtime=0):
         """A container is back within a second; ``downtime`` adds a real machine's seconds."""
+        self.shut_down(downtime)
+        self.wait_until_booted()
+
+    def shut_down(self, downtime=0):
+        """The first half of a reboot: the host boots again by itself."""
         (self.folder / "downtime").write_text(str(downtime))
         # From outside: a shutdown stops all processes, and nsenter then stops itself for good.
         init = (self.folder / "cgroup/payload/init.scope/cgroup.procs").read_text().split()[0]
         os.kill(int(init), signal.SIGRTMIN + 5)  # systemd(1): start reboot.target
         wait_for("the shutdown", lambda: not Path("/proc", init).exists(), seconds=SECONDS)
-        self.wait_until_booted()
 
     def prepare_disk(self):
         for name in ("root", "work", "disk/etc/systemd/network"):
