@@ -99,7 +99,7 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
     server = bool(merged.get("server"))
     merged.setdefault("leave_on_terminate", not server)
     merged.setdefault("skip_leave_on_interrupt", server)
-    if merged.get("bootstrap_expect") == 1 and not merged.get("bootstrap"):
+    if merged.get("bootstrap_expect") == 1:
         merged["bootstrap"], merged["bootstrap_expect"] = True, 0
     if lookup(merged, "ui_config.dir"):
         put(merged, "ui_config.enabled", True)  # noqa: FBT003 - the setting's value

@@ -217,6 +217,11 @@ def test_expecting_one_server_is_bootstrap():
     assert found.warnings == (Mentions("bootstrap_expect = 1"),)
 
 
+def test_bootstrap_agrees_with_expecting_one_server():
+    found = loaded(dev=False, data_dir="/d", server=True, bootstrap=True, bootstrap_expect=1)
+    assert (found.config.bootstrap, found.config.bootstrap_expect) == (True, 0)
+
+
 def test_names_are_folded_and_defaulted():
     found = config('datacenter = "DC-1"')
     assert (found.node_name, found.datacenter, found.primary_datacenter) == ("host", "dc-1", "dc-1")
