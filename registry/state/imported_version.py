@@ -17,7 +17,7 @@ _PREFIX: Final = "imported-from-1."
 def record_version(imported: State) -> None:
     """Store the version of Consul's oldest server, if its responses differ from those of 1.8."""
     servers = imported.services.by("name", "consul")
-    minor = min((_minor((it.service.meta or {}).get("version", "")) for it in servers), default=0)
+    minor = min((minor_of((it.service.meta or {}).get("version", "")) for it in servers), default=0)
     if minor >= FIRST_CHANGED_MINOR:
         imported.features.put(Feature(name=f"{_PREFIX}{minor}"), index=imported.index)
 
@@ -28,7 +28,8 @@ def imported_minor(state: State) -> int:
     return next((int(it.removeprefix(_PREFIX)) for it in names if it.startswith(_PREFIX)), 0)
 
 
-def _minor(version: str) -> int:
+def minor_of(version: str) -> int:
+    """The minor number of Consul's ``version``; 0 if it has none."""
     found = re.match(r"([1-9]\d{0,3})\.(\d{1,4})", version)
     if found is None:
         return 0
