@@ -20,6 +20,7 @@ from . import (
     hosts,
     infrastructure,
     kubernetes,
+    logins,
     mesh,
     migration,
     outcomes,
@@ -80,6 +81,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "script-checks-open": cluster.remote_script_checks,
         "gateway-wildcard-wide": compatibility.wide_wildcards,
         "policy-repeats-key": compatibility.repeated_keys,
+        "binding-rule-any-namespace": logins.rules_without_namespace,
     },
     "certificates": {
         "agent-certificate-expiring": certificates.agent_certificates,

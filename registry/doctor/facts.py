@@ -10,7 +10,7 @@ from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.traffic.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.model.acl import ACLPolicy
+from lictor.registry.model.acl import ACLPolicy, BindingRule
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.history import HistoryStatus
@@ -157,6 +157,8 @@ class Facts:
     """Without a leader: whether the agent's clock is before its certificate. Both are public."""
     is_bootstrap_open: bool | Unknown = False
     policies: Sequence[ACLPolicy] | Unknown = ()
+    kubernetes_rules: Sequence[BindingRule] | Unknown = ()
+    """The binding rules of the auth methods of the type ``kubernetes``."""
     wide_servers: Sequence[str] | Unknown = ()
     """The servers at which ``*`` in a gateway is wide."""
     hosts: ManagedHosts | Unknown | None = None

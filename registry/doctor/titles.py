@@ -37,6 +37,7 @@ FAULTS: Final = {
     "script-checks-open": "Anyone can run commands through script checks",
     "gateway-wildcard-wide": "A gateway has a wide wildcard",
     "policy-repeats-key": "A policy gives one key two values",
+    "binding-rule-any-namespace": "A binding rule ignores Kubernetes namespaces",
     "agent-certificate-expiring": "An agent's certificate or CA needs renewal",
     "ca-not-initialized": "The certificate authority has no root",
     "ca-root-expiring": "The mesh's root certificate needs renewal",

@@ -46,9 +46,15 @@ BIND_VARS: Final = "A variable of the templated policy, as name=value. May be re
 @flag("-description", TEXT, "A description of the rule.", default="")
 @print_flags
 def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
-    """Creates a binding rule.
+    r"""Creates a binding rule.
 
-    $ lictor acl binding-rule create -method=k8s -bind-name='${serviceaccount.name}'
+    For Kubernetes, select the namespace and the name. Whoever may create or annotate
+    a service account chooses its name. The auth method sets the tokens' lifetime.
+
+    $ lictor acl auth-method create -type=kubernetes -name=k8s -config=@k8s.json \
+        -max-token-ttl=1h
+    $ lictor acl binding-rule create -method=k8s -bind-name='${serviceaccount.name}' \
+        -selector='serviceaccount.namespace == shop and serviceaccount.name == web'
     """
     for name in ("method", "bind_type", "bind_name"):
         if not given[name]:

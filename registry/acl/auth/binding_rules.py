@@ -14,6 +14,8 @@ import msgspec
 from lictor.registry.acl.templated_policies import templated_problem
 from lictor.registry.errors import Refused
 from lictor.registry.filter import PREFIX, Fields, compile_filter, fields_of
+from lictor.registry.filter.expressions import And, Expression, Match, Not
+from lictor.registry.filter.parser import Malformed, parse
 from lictor.registry.model.acl import (
     MAX_NAME,
     AuthMethod,
@@ -34,6 +36,9 @@ _LINK_NAMES: Final = {
     "policy": re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9\-_]+(/[A-Za-z0-9\-_]*)?"),
 }
 """Valid names, by the bind types that link a stored record."""
+
+_PLACES: Final = frozenset({"serviceaccount.namespace", "serviceaccount.uid"})
+"""What ties a service account to its namespace. Its name is its owner's choice."""
 
 
 class Claims(msgspec.Struct, frozen=True):
@@ -149,6 +154,27 @@ def _name_problem(rule: BindingRule, known: frozenset[str]) -> str | None:
 def _is_name(text: str, bind_type: str) -> bool:
     pattern = _LINK_NAMES.get(bind_type)
     return is_identity_name(text) if pattern is None else pattern.fullmatch(text) is not None
+
+
+def ignores_namespaces(rule: BindingRule) -> bool:
+    """Whether a service account in a new namespace can get what ``rule`` grants in another."""
+    name = rule.bind_vars.name if rule.bind_vars is not None else rule.bind_name
+    if not _PLACES.isdisjoint(_VARIABLE.findall(name)):
+        return False
+    try:
+        return not (rule.selector and _selects_namespace(parse(rule.selector), negated=False))
+    except Malformed:  # it admits no login
+        return False
+
+
+def _selects_namespace(expression: Expression, *, negated: bool) -> bool:
+    """Whether each way to match names a namespace. To exclude some is not enough."""
+    if isinstance(expression, Not):
+        return _selects_namespace(expression.operand, negated=not negated)
+    if isinstance(expression, Match):
+        return expression.negated == negated and ".".join(expression.selector) in _PLACES
+    found = (_selects_namespace(each, negated=negated) for each in expression.operands)
+    return any(found) if isinstance(expression, And) != negated else all(found)
 
 
 def token_name_problem(method: AuthMethod) -> str:

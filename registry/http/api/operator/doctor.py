@@ -27,7 +27,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import sync_status
-from lictor.registry.model.acl import ACLPolicy
+from lictor.registry.model.acl import ACLPolicy, BindingRule
 from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.operator.agents import AgentReport, ListAgents, ReadServers
@@ -35,7 +35,12 @@ from lictor.registry.model.operator.cluster import ReadFormat, ReadQuota
 from lictor.registry.model.operator.hosts import ReadRotation
 from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
 from lictor.registry.model.operator.migration import ReadMigration
-from lictor.registry.model.questions.acl import IsBootstrapOpen, ListPolicies
+from lictor.registry.model.questions.acl import (
+    IsBootstrapOpen,
+    ListAuthMethods,
+    ListBindingRules,
+    ListPolicies,
+)
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.catalog import ChecksInState, DumpServices, ReadNode
 from lictor.registry.model.questions.cluster import ListHosts, ReadAgentCA
@@ -163,6 +168,7 @@ async def _read_facts(
         sync_keys=sync_keys,
         run_keys=run_keys,
         policies=policies,
+        kubernetes_rules=await _or_unknown(_kubernetes_rules(context)),
         wide_servers=elsewhere if context.is_remote else _agent(context).wide_servers(),
         intentions=rules
         if isinstance(rules, Unknown)
@@ -237,6 +243,16 @@ async def _policies(context: ServerContext) -> list[ACLPolicy]:
     if context.acl_cache is None:
         return []
     return list((await context.server.read(ListPolicies())).value)
+
+
+async def _kubernetes_rules(context: ServerContext) -> list[BindingRule]:
+    if context.acl_cache is None:
+        return []
+    methods = (await context.server.read(ListAuthMethods())).value
+    if not (names := {it.name.lower() for it in methods if it.type == "kubernetes"}):
+        return []
+    rules = (await context.server.read(ListBindingRules())).value
+    return [it for it in rules if it.auth_method.lower() in names]
 
 
 async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
@@ -367,6 +383,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
         traffic=hidden,
         quota=hidden,
         policies=hidden,
+        kubernetes_rules=hidden,
         hosts=hidden,
         migration=hidden,
         format=hidden,

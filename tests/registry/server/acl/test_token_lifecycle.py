@@ -154,6 +154,21 @@ async def test_keys_may_be_where_an_identity_provider_has_them(server):
         await keeping.log_out(LogOut(token.secret_id, SERVER))
 
 
+async def test_a_selector_of_names_also_holds_for_an_annotation(server):
+    user = {"username": "system:serviceaccount:shop:cart", "uid": "u1"}
+    web = Web(tokenreviews={"status": {"authenticated": True, "user": user}}, cart={})
+    by(server, "kubernetes", Host="https://k8s", CACert=PEM, ServiceAccountJWT="ours")
+    selector = 'serviceaccount.namespace == shop and serviceaccount.name matches "^(web|cart)$"'
+    bind(server, "${serviceaccount.name}", Selector=selector)
+    keeping = keeper(server, web=web)
+    assert await keeping.log_in(log_in(whole()))
+    for name in ("billing", "web\n"):
+        annotations = {"consul.hashicorp.com/service-name": name}
+        web.documents["cart"] = {"metadata": {"annotations": annotations}}
+        with pytest.raises(PermissionDenied):
+            await keeping.log_in(log_in(whole()))
+
+
 async def test_a_service_account_is_identified_by_token_review(server):
     user = {"username": "system:serviceaccount:shop:cart", "uid": "u1"}
     web = Web(
