@@ -131,6 +131,29 @@ async def test_a_connection_that_only_the_callee_reads_as_http_is_no_tcp_flow(
 
 
 @simulated(1, **MESH)
+async def test_connections_from_before_http_count_as_tcp_only_while_open(cluster, lictor, file):
+    async def plan(rule):
+        return await lictor(cluster, "intention", "plan", file(entry("db", {"web": rule})))
+
+    only_get = [
+        {"Action": "allow", "HTTP": {"Methods": ["GET"]}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/"}},
+    ]
+    await seen(cluster, ("web", "db"))
+    await put(cluster, "/v1/config", HTTP)
+    assert (await plan("deny")).code == 2
+    assert "may break" in (await plan(only_get)).text
+    await seen(cluster, ("web", "db"), Protocol="http", Method="GET", Path="/")
+    assert (await plan(only_get)).code == 0
+    await report(cluster, "db", **AT_CALLEE)
+    await asyncio.sleep(5)
+    assert (await plan(only_get)).code == 2
+    await report(cluster, "db")
+    await asyncio.sleep(5)
+    assert (await plan(only_get)).code == 0
+
+
+@simulated(1, **MESH)
 async def test_an_old_file_names_the_calls_that_it_allows_again(cluster, lictor, file):
     await seen(cluster, ("web", "db"), ("job", "db"))
     await put(cluster, "/v1/config", DENY_ALL, entry("db", {"job": "allow"}))

@@ -106,7 +106,7 @@ def _plan(
     def is_drafted(destination: str) -> bool:
         return WILDCARD in drafted or destination.lower() in drafted
 
-    flows = merge_flows(flow for flow in usage.flows() if is_drafted(flow.destination))
+    flows = merge_flows(it for it in usage.expected_flows() if is_drafted(it.destination))
     declared = [each for each in usage.declared() if any(map(is_drafted, each.targets))]
     # entries for other destinations are irrelevant
     concerned = {flow.destination.lower() for flow in flows} | {WILDCARD}

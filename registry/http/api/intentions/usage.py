@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import NoChain, compile_chain, protocol_of
-from lictor.connect.intentions.flows import TCP, Flow, Pair
+from lictor.connect.intentions.flows import PROTOCOLS, TCP, Flow, Pair
 from lictor.connect.intentions.plan import Dependency
 from lictor.connect.traffic.telemetry import Edge, ProxyStatus
 from lictor.registry.acl.agent_health import reads_catalog
@@ -70,6 +70,21 @@ class Usage:
                 yield replace(flow, last_seen=self.now)
             elif flow.last_seen >= self.since:
                 yield flow
+
+    def expected_flows(self) -> Iterator[Flow]:
+        """As :meth:`flows`, but a caller whose TCP connections have closed uses today's protocol.
+
+        Its recorded requests then stand for those connections. Without any, its paths are unknown.
+        """
+        flows, opened = list(self.flows()), self.open_connections()
+        detailed, entries = {it.pair for it in flows if it.path}, calls.ListedEntries(self.entries)
+        for flow in metered(flows):
+            is_closed = flow.protocol == TCP and flow.pair not in opened
+            protocol = protocol_of(entries, flow.destination) if is_closed else TCP
+            if protocol == TCP or protocol not in PROTOCOLS:
+                yield flow
+            elif flow.pair not in detailed:
+                yield replace(flow, protocol=protocol)
 
     def declared(self) -> list[Dependency]:
         """The upstreams of the registered proxies, and the routes of gateways."""
