@@ -9,7 +9,11 @@ from support.manual_clock import ManualClock
 from support.mesh.agent import LoopClock, in_virtual_time
 
 from lictor.connect.proxy import stats
-from lictor.connect.proxy.parent.status_reporter import FLUSH_ATTEMPTS, StatusReporter
+from lictor.connect.proxy.parent.status_reporter import (
+    FLUSH_ATTEMPTS,
+    StatusReporter,
+    edges_between,
+)
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, WorkerRoutes
 from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Reply
 from lictor.connect.traffic.telemetry import ProxyReport
@@ -101,6 +105,20 @@ def test_the_last_report_of_a_replaced_proxy_outlasts_a_short_outage(failures, a
     status = ProxyReport(proxy_id="db-proxy", service="db", data_plane="builtin")
     in_virtual_time(main)
     assert [edge["Denied"] for edge in agent.edges] == [1] * attempts
+
+
+@pytest.mark.parametrize("end", [("inbound", "web"), ("outbound", "db")])
+def test_a_relay_from_before_http_was_declared_stays_an_open_tcp_connection(end):
+    tally = stats.Tally()
+    tally.count(stats.OBSERVED_OPEN, *end, "tcp", "http")
+    tally.count(stats.RELAYED, *end, "sent", by=100)
+    tally.count(stats.OPEN, *end, by=2)
+    tally.count(stats.REQUESTS, *end, "2xx")
+    edges = edges_between(
+        stats.Report(), tally.report(), "api", serves_http=True, http_upstreams=["db"]
+    )
+    found = {it.protocol: (it.open, it.sent_bytes, it.requests) for it in edges}
+    assert found == {"tcp": (1, 100, 0), "http": (0, 0, 1)}
 
 
 async def test_an_instance_that_several_workers_have_ejected_is_reported_once():
