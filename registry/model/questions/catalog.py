@@ -102,6 +102,9 @@ class ChecksInState(Question, frozen=True, tag="ChecksInState"):
 class DumpNodes(Question, frozen=True, tag="DumpNodes"):
     """Every node with its services and checks. Value: a list of ``NodeDump``."""
 
+    overview: bool = False
+    """Only names and statuses, all of which ``operator:read`` may see. Older servers ignore it."""
+
 
 class DumpNode(Question, frozen=True, tag="DumpNode"):
     """One node with its services and checks. Value: ``NodeDump`` or ``None``."""

@@ -41,10 +41,15 @@ from lictor.registry.model.questions.catalog import (
 )
 from lictor.registry.model.records import (
     CRITICAL,
+    DEFAULT_WEIGHTS,
+    NO_CONNECT,
+    NO_PROXY,
     PASSING,
+    CheckDefinition,
     CheckServiceNode,
     HealthCheck,
     Node,
+    NodeService,
     ServiceInstance,
 )
 from lictor.registry.model.responses import (
@@ -247,9 +252,34 @@ def checks_in_state(view: View, question: ChecksInState) -> list[HealthCheck]:
 
 
 @query(acl=acl.node_dumps, filter=DUMP_FIELDS, nested=True)
-def dump_nodes(view: View, _: DumpNodes) -> list[NodeDump]:
+def dump_nodes(view: View, question: DumpNodes) -> list[NodeDump]:
     """See :class:`DumpNodes`."""
-    return [_dumped(view, node) for node in list_nodes(view, ListNodes())]
+    dumps = (_dumped(view, node) for node in list_nodes(view, ListNodes()))
+    return list(map(_outline, dumps) if question.overview else dumps)
+
+
+def _outline(dump: NodeDump) -> NodeDump:
+    """Only what the overview counts, and the names by which ACLs filter it."""
+    services = tuple(
+        NodeService(
+            id=it.id, name=it.name, tags=None, address="", meta=None, port=0,
+            weights=DEFAULT_WEIGHTS, enable_tag_override=False, proxy=NO_PROXY, connect=NO_CONNECT,
+            create_index=0, modify_index=0,
+        )
+        for it in metered(dump.services)
+    )  # fmt: skip
+    checks = tuple(
+        HealthCheck(
+            node=it.node, check_id="", name=it.name, status=it.status, notes="", output="",
+            service_id=it.service_id, service_name=it.service_name, service_tags=None, type="",
+            definition=CheckDefinition(), create_index=0, modify_index=0,
+        )
+        for it in metered(dump.checks)
+    )  # fmt: skip
+    return NodeDump(
+        id="", node=dump.node, address="", tagged_addresses=None, meta=None,
+        services=services, checks=checks,
+    )  # fmt: skip
 
 
 @query(acl=acl.node_dump, nested=True)

@@ -146,6 +146,8 @@ def node_dump(caller: Caller, _: DumpNode, value: NodeDump | None) -> NodeDump |
     return None if value is None else _dumped(caller, value)
 
 
-def node_dumps(caller: Caller, _: DumpNodes, value: list[NodeDump]) -> list[NodeDump]:
-    """As :func:`node_dump`, for each node."""
+def node_dumps(caller: Caller, question: DumpNodes, value: list[NodeDump]) -> list[NodeDump]:
+    """As :func:`node_dump`, for each node; but an operator sees the whole overview."""
+    if question.overview and caller.authorizer.allows("operator", "", "read"):
+        return value
     return [shown for dump in metered(value) if (shown := _dumped(caller, dump)) is not None]

@@ -94,13 +94,18 @@ async def test_a_gateway_has_the_intentions_of_its_services(user):
 
 
 @as_user()
-async def test_the_overview_counts_only_readable_records(user):
+async def test_the_overview_counts_readable_records_or_all_for_an_operator(user):
     for name, id_ in (("web", "1"), ("web", "2"), ("secret", "3")):
         await user.register(name, ID=id_)
     checks = [{"Name": "disk", "Status": "warning"}, {"Name": "up", "ServiceID": "1"}]
     path = f"{UI}/catalog-overview"
     found = await user.woken(path, user.put("/catalog/register", {**NODE, "Checks": checks}))
     assert found["Nodes"] == [{"Total": 3, "Passing": 2, "Warning": 1, "Critical": 0}]
+    operator = await user.guest('operator = "read"')
+    assert await user.get(path, token=operator) == found
+    assert await user.get(f"{UI}/nodes", token=operator) == []
+    probe = await user.get(f"{path}?filter=Address%20!=%20x", token=operator)
+    assert probe["Services"] == []
     found = await user.get(
         path, token=await user.guest('node "n" { policy = "read" } ' + reading("web"))
     )

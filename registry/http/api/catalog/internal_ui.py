@@ -295,9 +295,10 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
     since="1.12",
     listing=Listing(None, DUMP_FIELDS),
 )
-def read_overview(_: Request) -> Ask[CatalogOverview]:
+def read_overview(request: Request) -> Ask[CatalogOverview]:
     """Count nodes, service instances and checks by health status."""
-    return Ask(DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
+    question = DumpNodes(overview=not request.query.get("filter"))  # a filter needs all fields
+    return Ask(question, lambda answer: Reply.of(_overview(answer.value)))
 
 
 def _overview(dumps: Iterable[NodeDump]) -> CatalogOverview:
