@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from lictor.connect.discovery.config_entries import EnvoyExtension, Mesh, MeshSettings
 from lictor.connect.discovery.extension_arguments import AuthzArguments, LuaArguments
-from lictor.registry.hcl.typed import Converter, field_types
+from lictor.registry.hcl.parser import given_twice
+from lictor.registry.hcl.typed import Converter, field_types, folded
 
 from .kinds import KINDS
 
@@ -25,4 +26,18 @@ def entry_document(
 ) -> Any:
     """A parsed entry as JSON values, by the type of its kind. Raises as ``Converter.convert``."""
     kind = parsed.get("Kind", parsed.get("kind")) if isinstance(parsed, dict) else None
-    return Converter(REFINED, is_lenient).convert(parsed, types.get(str(kind), Any))
+    document = Converter(REFINED, is_lenient).convert(parsed, types.get(str(kind), Any))
+    _refuse_narrowed_denies(parsed)
+    return document
+
+
+def _refuse_narrowed_denies(value: Any) -> None:
+    """Two ``HTTP`` blocks read as two denies, but combined they deny only what matches both."""
+    for each in value if isinstance(value, list) else ():
+        _refuse_narrowed_denies(each)
+    if isinstance(value, dict):
+        denies = any(folded(key) == "action" and it == "deny" for key, it in value.items())
+        matches = [(key, it) for key, it in value.items() if denies and folded(key) == "http"]
+        if sum(len(it) if isinstance(it, list) else 1 for _, it in matches) > 1:
+            raise ValueError(f"{given_twice(matches[-1][0])}: give each deny its own permission")
+        _refuse_narrowed_denies(list(value.values()))

@@ -146,3 +146,13 @@ def test_the_lists_of_an_agents_file_take_blocks_and_new_input_has_no_repeats():
         if path[0] != "snapshot_agent":  # its blocks combine
             with pytest.raises(InvalidConfig, match=r"line 2, .* twice"):
                 agent_file(path, text)
+
+
+@pytest.mark.parametrize("second", ["HTTP", "http"])
+def test_a_second_match_does_not_narrow_a_deny(second):
+    text = f"""Kind = "service-intentions"
+    Sources {{ Permissions {{ Action = "deny"
+      HTTP {{ PathPrefix = "/admin" }}
+      {second} {{ Methods = ["DELETE"] }} }} }}"""
+    with pytest.raises(ValueError, match=r"line [34]"):
+        parse_entries(text)
