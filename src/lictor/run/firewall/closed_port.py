@@ -95,7 +95,9 @@ class PortCloser:
                     ours.send(b"\n")
                 with suppress(subprocess.TimeoutExpired):  # it goes on alone
                     await asyncio.to_thread(keeper.wait, KEEPER_TIMEOUT)
-                if not use.has_program or listening_hosts(use.port):
+                if keeper.returncode:
+                    log.error("the port may be open", port=use.port, cause="the keeper has failed")
+                elif not use.has_program or listening_hosts(use.port):
                     command = lasting_tables.opening_command(use.lasting_name)
                     log.info("port stays closed", port=use.port, to_open=command)
 
