@@ -262,24 +262,48 @@ def _outline(dump: NodeDump) -> NodeDump:
     """Only what the overview counts, and the names by which ACLs filter it."""
     services = tuple(
         NodeService(
-            id=it.id, name=it.name, tags=None, address="", meta=None, port=0,
-            weights=DEFAULT_WEIGHTS, enable_tag_override=False, proxy=NO_PROXY, connect=NO_CONNECT,
-            create_index=0, modify_index=0,
+            id=it.id,
+            name=it.name,
+            tags=None,
+            address="",
+            meta=None,
+            port=0,
+            weights=DEFAULT_WEIGHTS,
+            enable_tag_override=False,
+            proxy=NO_PROXY,
+            connect=NO_CONNECT,
+            create_index=0,
+            modify_index=0,
         )
         for it in metered(dump.services)
-    )  # fmt: skip
+    )
     checks = tuple(
         HealthCheck(
-            node=it.node, check_id="", name=it.name, status=it.status, notes="", output="",
-            service_id=it.service_id, service_name=it.service_name, service_tags=None, type="",
-            definition=CheckDefinition(), create_index=0, modify_index=0,
+            node=it.node,
+            check_id="",
+            name=it.name,
+            status=it.status,
+            notes="",
+            output="",
+            service_id=it.service_id,
+            service_name=it.service_name,
+            service_tags=None,
+            type="",
+            definition=CheckDefinition(),
+            create_index=0,
+            modify_index=0,
         )
         for it in metered(dump.checks)
-    )  # fmt: skip
+    )
     return NodeDump(
-        id="", node=dump.node, address="", tagged_addresses=None, meta=None,
-        services=services, checks=checks,
-    )  # fmt: skip
+        id="",
+        node=dump.node,
+        address="",
+        tagged_addresses=None,
+        meta=None,
+        services=services,
+        checks=checks,
+    )
 
 
 @query(acl=acl.node_dump, nested=True)
