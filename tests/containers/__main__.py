@@ -17,7 +17,10 @@ from containers import engine, image, patterns
 from containers.example import ExampleStory
 from containers.labels import LabelsStory
 from containers.mesh import MeshStory, SecuredMeshStory
+from containers.outages import OutagesStory
+from containers.rebuilds import RebuildsStory
 from containers.secured import SecuredStory
+from containers.setups import RemappedStory, SetupsStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
 from containers.two_hosts import TwoHostsStory
@@ -30,6 +33,10 @@ STORIES = {
     "secured": SecuredStory,
     "secured-mesh": SecuredMeshStory,
     "example": ExampleStory,
+    "outages": OutagesStory,
+    "rebuilds": RebuildsStory,
+    "setups": SetupsStory,
+    "remapped": RemappedStory,
     "two-hosts": TwoHostsStory,
     "labels": LabelsStory,
 }

@@ -125,6 +125,26 @@ class Daemon:
         self._process.terminate()
         self._process.wait(START_SECONDS)
 
+    @contextmanager
+    def remapped(self, images: Sequence[str], steps: Steps) -> Iterator[None]:
+        """Run with ``userns-remap`` for a while, and with copies of ``images``."""
+        archive, ranges = self.directory / "images.tar", self.directory / "subordinate-ids"
+        with steps("an engine with userns-remap"):
+            run("docker", "save", "--output", archive, *images, seconds=FETCH_SECONDS)
+            self.stop()
+            ranges.write_text("daemon:500000:65536\n")
+            for file in ("/etc/subuid", "/etc/subgid"):  # only in our mount namespace
+                run("mount", "--bind", ranges, file, seconds=ASK_SECONDS)
+            self.directory.chmod(0o711)  # the containers' root must reach their files
+            self.start("--userns-remap=daemon", store="classic")
+            run("docker", "load", "--input", archive, seconds=FETCH_SECONDS)
+            archive.unlink()
+        try:
+            yield
+        finally:
+            self.stop()
+            self.start()
+
 
 own: Daemon | None = None
 """The daemon that :func:`started` runs. No other one may be restarted."""

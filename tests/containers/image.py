@@ -64,14 +64,18 @@ def fetch(steps: Steps) -> None:
     if not _system().exists():
         with steps(f"Debian {RELEASE} with Python {PYTHON}, once"):
             _make_system()
-    with steps("The libraries as wheels"):
+    if _wheels().exists():
+        return
+    with steps("The libraries as wheels, once"):
+        unfinished = _wheels().with_suffix(".part")
         run(
             *(sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"),
             *("--only-binary", ":all:", "--python-version", PYTHON),
-            *("--constraint", REPOSITORY / "requirements.lock", "--dest", _wheels()),
+            *("--constraint", REPOSITORY / "requirements.lock", "--dest", unfinished),
             *_requirements(),
             seconds=MAKE_SECONDS,
         )
+        unfinished.rename(_wheels())
 
 
 def brought_along(steps: Steps) -> dict[str, str]:
@@ -116,7 +120,8 @@ def _system() -> Path:
 
 
 def _wheels() -> Path:
-    return _cache() / "wheels"
+    wanted = repr((PYTHON, _requirements(), (REPOSITORY / "requirements.lock").read_text()))
+    return _cache() / f"wheels-{zlib.crc32(wanted.encode()):08x}"
 
 
 def _requirements() -> list[str]:

@@ -36,18 +36,22 @@ class Stack:
         self, compose: Sequence[str], directory: Path, file: str, addressed: Sequence[str]
     ) -> None:
         self._addressed = addressed
-        self._network = directory / "network.json"
+        self._overrides = directory / "overrides.json"
         self._compose = [
             *compose,
             *("--project-name", PROJECT, "--project-directory", str((REPOSITORY / file).parent)),
-            *("--file", str(REPOSITORY / file), "--file", str(self._network)),
+            *("--file", str(REPOSITORY / file), "--file", str(self._overrides)),
         ]
         self._containers: dict[str, str] = {}
         self.use_addresses(FIRST_NET)
 
     def keep_addresses(self) -> None:
         """Leave the network as the file has it."""
-        self._network.write_text('{"services": {}}')
+        self.override({"services": {}})
+
+    def override(self, settings: Mapping[str, object]) -> None:
+        """Lay ``settings`` over the file, in place of the last ones."""
+        self._overrides.write_text(json.dumps(settings))  # Compose reads YAML, which includes JSON
 
     def use_addresses(self, net: str, *, moved: int = 0) -> None:
         """Give the agents other addresses the next time that the network is made.
@@ -60,15 +64,16 @@ class Stack:
             agent: {"networks": {"default": {"ipv4_address": f"{net}.{FIRST_HOST + position}"}}}
             for position, agent in enumerate(agents)
         }
-        # compose reads YAML, of which JSON is a part
-        self._network.write_text(
-            json.dumps({"services": services, "networks": {"default": network}})
-        )
+        self.override({"services": services, "networks": {"default": network}})
 
     def build(self, arguments: Mapping[str, str]) -> None:
         """Build the image; all services share it."""
-        pairs = [f"--build-arg={name}={value}" for name, value in arguments.items()]
-        self._call("build", *pairs, seconds=BUILD_SECONDS)
+        self.build_flags = [f"--build-arg={name}={value}" for name, value in arguments.items()]
+        self.build_again()
+
+    def build_again(self) -> None:
+        """With the containerd image store, even a build without a change gives a new ID."""
+        self._call("build", *self.build_flags, seconds=BUILD_SECONDS)
 
     def up(self, *words: str, dc2: bool = False) -> None:
         """Start what does not run, also of the profile if ``dc2``; the image is there."""
