@@ -368,6 +368,13 @@ class RunningAgent:
             listener = await self._http.serve(address.host, address.port, secured=secured)
             if socket is not None:
                 set_permissions(socket, self.config.unix_sockets)
+        # BusyBox's wget tries only ::1 for localhost. Clients that fall back to 127.0.0.1 must
+        # keep that source address if it decides whether they may write.
+        if address.host == "0.0.0.0" and not self.config.http_config.allow_write_http_from:  # noqa: S104
+            try:
+                await self._http.serve("::1", listener.address[1], secured=secured)
+            except OSError as error:
+                log.debug("not listening on ::1", error=str(error))
         return Listen(*listener.address)
 
     async def close(self) -> None:
