@@ -21,7 +21,7 @@ RELEASE_CHECK = [
     Part("tests", 930, f"{SUITE} fixed --pass=release {PARALLEL}"),
     Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
-    Part("compose", 1000, "-m containers"),
+    Part("compose", 1300, "-m containers"),
     Part("lowest", 240, "-m soak.lowest"),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
     Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
