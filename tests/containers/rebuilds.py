@@ -77,8 +77,10 @@ class RebuildsStory(NeighborStory):
         for command in ("up --detach --no-build --force-recreate redis", "restart"):
             self.expect_no_entry()
             del self.closed_since[REDIS]
-            self.returns(command, *command.split())
-            self.until_closed(REDIS)
+            with self.steps(f"{command}: Redis is closed, and traffic returns"):
+                self.stack.compose(*command.split())
+                self.until_closed(REDIS)
+                self.until("traffic", self.is_meshed)  # ExampleStory bounds how long that takes
         with self.steps("a deny takes effect"):
             self.operate("intention", "create", "-deny", "api", "redis")
             self.until("a denied call", lambda: not answerer(), seconds=DENY_SECONDS)
