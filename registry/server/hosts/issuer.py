@@ -133,13 +133,15 @@ class Issuer:
             raise NoLeader(phrases.NO_LEADER) from error
 
     async def _call_back(self, proven: Proven) -> CalledBack:
-        """Connect, and send nothing. Any member can cause as much by gossiping an address."""
+        """Connect, and send nothing. A member can cause as much by gossiping an address."""
         if proven.relay_key or self._host(proven.request.public_key) is None:
             raise Unavailable("this server has no record of the host")
         try:
             host, port = parse_address(proven.request.call_back, 0)
+            if _is_local(host) and host != proven.source:
+                raise Unavailable("the address is not that of another host")
             transport, _ = await self._network.connect_stream(
-                asyncio.Protocol, str(ip_address(host)), port, timeout=CALL_BACK_TIMEOUT
+                asyncio.Protocol, host, port, timeout=CALL_BACK_TIMEOUT
             )
         except (OSError, InvalidAddress, ValueError):
             return CalledBack(is_connected=False)
@@ -326,3 +328,10 @@ class Issuer:
 def _finishes_replacement(host: Host, request: CredentialRequest) -> bool:
     uses_new_key = host.key_id == key_id(request.public_key)
     return bool(host.former_key_id and uses_new_key and request.certificate_expires_at)
+
+
+def _is_local(host: str) -> bool:
+    """Whether only this server's own machine or link has ``host``. Raises ValueError for a name."""
+    address = ip_address(host)
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_link_local or address.is_unspecified

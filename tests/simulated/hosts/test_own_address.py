@@ -16,7 +16,8 @@ from lictor.daemon.hosts.address_finder import PATIENCE, AddressFinder
 from lictor.daemon.own_address import await_new_address
 from lictor.registry.config.addresses import MissingAddress
 from lictor.registry.config.templates import InterfaceAddress
-from lictor.registry.hosts import credentials
+from lictor.registry.hosts import agent_ca, credentials, renewal
+from lictor.registry.rpc.host_channel import HostChannel
 from lictor.registry.server.hosts.issuer import Issuer
 
 pytestmark = pytest.mark.slow
@@ -117,6 +118,24 @@ async def test_another_host_at_the_same_address_is_no_proof(cluster, tmp_path):
     machine.has(eth0=other.address)
     with pytest.raises(MissingAddress):
         await machine.start()
+
+
+@simulated()
+async def test_a_server_calls_back_only_for_a_host_and_not_to_itself(cluster, tmp_path):
+    machine = await enrolled(cluster, tmp_path)
+    held = credentials.read_credentials("/data", machine.host.disk.read)
+    server, roots = held.grant.placement.servers[0], renewal.root_keys(held.grant.roots)
+
+    def call_back(key, address):
+        channel = HostChannel(machine.host.runtime, key=key, root_keys=roots)
+        return machine.host.spawn(channel.call_back(server, address))
+
+    assert await call_back(held.key, server) is True
+    assert await call_back(held.key, f"{machine.real}:8301") is False
+    assert await call_back(held.key, "localhost:8300") is False
+    assert await call_back(agent_ca.make_key(), server) is None
+    for own in ("127.0.0.1", "0.0.0.0", "[::1]", "[::ffff:127.0.0.1]"):
+        assert await call_back(held.key, f"{own}:8300") is None
 
 
 @pytest.mark.parametrize("remembers", [True, False])
