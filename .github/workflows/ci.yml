@@ -26,17 +26,17 @@ jobs:
           - group: core
             python: "3.14" # the container image's
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
           fetch-depth: 0 # the rolling upgrade starts from a released commit
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: requirements.lock
       # .ci/run gets Terraform from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Allow the tests to create network namespaces without root
@@ -47,10 +47,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
           cache: pip
@@ -63,10 +63,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: sudo apt-get update && sudo apt-get install --yes binutils-aarch64-linux-gnu rpm
@@ -76,7 +76,7 @@ jobs:
       - name: Install the package, which must have the tag's version
         run: sudo apt-get install --yes "./dist/lictor_${GITHUB_REF_NAME#v}_amd64.deb" && lictor version
       - run: cd dist && sha256sum lictor* >SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: package
           path: dist/
@@ -91,7 +91,7 @@ jobs:
     runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Build both images
@@ -102,7 +102,7 @@ jobs:
           docker run --rm "lictor:$version" version | grep -F "$GITHUB_REF_NAME"
           docker save --output images.tar "lictor:$version" "lictor:$version-consul"
           gzip <images.tar >"lictor_${version}_images_${{ matrix.arch }}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: images-${{ matrix.arch }}
           path: lictor_*.tar.gz
