@@ -37,7 +37,8 @@ DORMANT: Final = "dormant"
 """The primary key of a :class:`HostTrust` that is not in force."""
 
 UNMANAGED: Final = (
-    "this cluster does not manage its hosts; if `lictor init` made it, run `lictor host adopt`"
+    "this cluster does not manage its hosts; if `lictor init` made it, run `lictor host adopt`; "
+    "after a move from Consul, see docs/guides/from-consul.md#add-replace-and-rebuild-hosts"
 )
 
 

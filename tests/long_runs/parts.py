@@ -55,7 +55,7 @@ RELEASE_CHECK = [
     light("migration", 225, f"{MIGRATION} 40 finish", "consul"),
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
-    light("from-consul", 260, "-m soak.hosts.from_consul", HOSTS_WITH_CONSUL, limit=2700),
+    light("from-consul", 420, "-m soak.hosts.from_consul", HOSTS_WITH_CONSUL, limit=2700),
     light("links", 550, "-m soak.links", "envoy iproute2"),
     light(
         "automation",

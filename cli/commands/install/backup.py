@@ -17,7 +17,11 @@ from lictor.registry.membership.addresses import parse_address
 from lictor.registry.snapshots.archive import Damaged
 
 PROBE_TIMEOUT: Final = 2.0
-OTHER_STEPS: Final = "See docs/reference/snapshots.md#rebuild-a-cluster-without-lictor-install."
+AFTER_MOVE: Final = "docs/guides/from-consul.md#add-replace-and-rebuild-hosts"
+OTHER_STEPS: Final = (
+    f"If the cluster has moved from Consul, see {AFTER_MOVE}.",
+    "For any other, see docs/reference/snapshots.md#rebuild-a-cluster-without-lictor-install.",
+)
 
 
 @dataclass(frozen=True, repr=False)
@@ -59,7 +63,9 @@ def read_backup(path: Path) -> Backup:
         )
     trust = next(iter(state.host_trust.rows.values()), None)
     if trust is None or trust.signing_key_id not in state.host_secrets.rows[ONLY].root_keys:
-        raise Failure(f"Error: {path} lacks the agent CA's key, so no host can return", OTHER_STEPS)
+        raise Failure(
+            f"Error: {path} lacks the agent CA's key, so no host can return", *OTHER_STEPS
+        )
     root = next(each for each in trust.roots if each.key_id == trust.signing_key_id)
     key = state.host_secrets.rows[ONLY].root_keys[root.key_id]
     hosts = (each for each in state.hosts.rows.values() if each.datacenter == meta.datacenter)

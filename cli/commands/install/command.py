@@ -93,6 +93,7 @@ def install(
         raise Failure("Error: -timeout must be positive")
     _require_root_and_systemd()
     from . import driver  # loads OpenSSL, which -h does not need
+    from .backup import AFTER_MOVE
     from .consul.record import RECORD, SPLIT, paths_of_manual_swap
     from .facts import Request
 
@@ -103,7 +104,11 @@ def install(
         or (not uninstall and paths_of_manual_swap())
     ):
         if new_cluster or enroll_file or config_dir:
-            raise Failure("Error: this host moves from Consul; run `lictor install` without flags")
+            raise Failure(
+                "Error: this host moves, or has moved, from Consul, so it keeps those settings",
+                "`lictor install` without flags starts or repairs it.",
+                f"To replace a server or to rebuild the cluster, see {AFTER_MOVE}.",
+            )
         from .consul import driver as move  # loads the server's state store
 
         step = move.return_to_consul if uninstall else partial(move.replace_consul, live=live)

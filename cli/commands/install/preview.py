@@ -74,28 +74,36 @@ def _expected(request: Request, facts: Facts, source: Source) -> Credentials:
 
 def port_problems(config: AgentConfig, *, as_server: bool) -> list[str]:
     """A line for each address on which the agent could not listen."""
+    reasons: dict[int | None, str] = {
+        errno.EADDRINUSE: "the port is in use",
+        errno.EADDRNOTAVAIL: "this host does not have that address",
+    }
+    return [
+        f"  {address.text} ({protocol}): {reasons.get(error.errno, error.strerror)}"
+        for address, protocol, error in bind_errors(config, as_server=as_server)
+    ]
+
+
+def bind_errors(config: AgentConfig, *, as_server: bool) -> Iterator[tuple[Listen, str, OSError]]:
+    """Each of the agent's addresses that this process cannot bind, with the protocol."""
     at = config.listeners
     both = [*at.dns, at.serf_lan]
     streams = [*at.http, *at.https, *at.grpc, *at.grpc_tls]
     if as_server:
         streams.append(at.rpc)
         both.append(at.serf_wan or Listen(at.rpc.host, config.ports.serf_wan))
-    return [
-        *_unavailable([*streams, *both], socket.SOCK_STREAM, "TCP"),
-        *_unavailable(both, socket.SOCK_DGRAM, "UDP"),
-    ]
+    yield from _unavailable([*streams, *both], socket.SOCK_STREAM, "TCP")
+    yield from _unavailable(both, socket.SOCK_DGRAM, "UDP")
 
 
-def _unavailable(addresses: Iterable[Listen], kind: int, protocol: str) -> Iterator[str]:
+def _unavailable(
+    addresses: Iterable[Listen], kind: int, protocol: str
+) -> Iterator[tuple[Listen, str, OSError]]:
     for address in (each for each in addresses if each.port > 0):
         family = socket.AF_INET6 if ip_address(address.host).version == 6 else socket.AF_INET
-        with socket.socket(family, kind) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
-            try:
+        try:
+            with socket.socket(family, kind) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
                 probe.bind(address)
-            except OSError as error:
-                reasons: dict[int | None, str] = {
-                    errno.EADDRINUSE: "the port is in use",
-                    errno.EADDRNOTAVAIL: "this host does not have that address",
-                }
-                yield f"  {address.text} ({protocol}): {reasons.get(error.errno, error.strerror)}"
+        except OSError as error:
+            yield address, protocol, error

@@ -10,12 +10,14 @@ import json
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
 
 from support import markdown
 from support.processes import consul_binary
 
+from . import after_move
 from .network import Network, announce
 from .packages import Packages
 
@@ -24,7 +26,7 @@ ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 AS_ROOT = f"export CONSUL_HTTP_TOKEN={ROOT};"
 CURL = f"curl -sfm 10 -H X-Consul-Token:{ROOT}"
 GUIDE = markdown.ROOT / "docs/guides/from-consul.md"
-_, DRY_RUN, MOVE, GO_BACK = "\n".join(
+_, DRY_RUN, MOVE, *_, GO_BACK = "\n".join(
     text.strip() for _, text in markdown.blocks(GUIDE, "sh")
 ).splitlines()
 DIGEST = "find /etc/consul.d -type f -printf '%p %u %g %m %T@\\n'"
@@ -38,13 +40,27 @@ Wants=network-online.target
 User=consul
 EnvironmentFile=-/etc/consul.d/consul.env
 ExecStartPre=+/usr/bin/install -d -o consul /run/consul
-ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -pid-file=/run/consul/pid \\
+ExecStart=/usr/bin/start-consul agent -config-dir=/etc/consul.d -pid-file=/run/consul/pid \\
   -node-meta=rack:7 $FLAGS
 ExecStop=/usr/bin/consul leave
 Restart=on-failure
 [Install]
 WantedBy=multi-user.target
 """
+LAST_RUN = "/opt/consul/server_metadata.json"
+START = f"""#!/bin/sh
+# As from Consul 1.15 on, a server that has not run for a week lingers, and then exits.
+case "$*" in *-server*)
+  if [ -e {LAST_RUN} ] && [ $(($(date +%s) - $(tr -cd 0-9 < {LAST_RUN}))) -gt 604800 ]; then
+    sleep 60
+    exit 1
+  fi
+  echo '{{"last_seen_unix":'$(date +%s)'}}' > {LAST_RUN} || exit 1
+esac
+exec /usr/bin/consul "$@"
+"""
+LET_A_WEEK_PASS = f"""echo '{{"last_seen_unix":'$(date -d-8days +%s)'}}' > {LAST_RUN}"""
+FAULT = "/etc/systemd/system/{}.service.d/fault.conf"
 DEPENDENT = """[Unit]
 Requires=consul.service
 After=consul.service
@@ -69,6 +85,7 @@ units=$(dirname "$(dpkg -L lictor | grep /lictor.service)")
 ln -s /usr/bin/lictor /usr/local/bin/lictor
 sed 's|-config-dir=|-config-dir=/etc/consul.d &|' $units/lictor.service \\
   > /etc/systemd/system/lictor.service
+sed -i '/^User=/a AmbientCapabilities=CAP_NET_BIND_SERVICE' /etc/systemd/system/lictor.service
 cp $units/lictor-shutdown.service /etc/systemd/system/
 systemctl enable --now lictor
 """
@@ -89,7 +106,9 @@ def set_up_consul(hosts):
     first = hosts[0]
     for host in hosts:
         host.copy(Path(consul_binary()), "/usr/bin")
-        host.run("chmod +x /usr/bin/consul && useradd --system consul")
+        host.write("/usr/bin/start-consul", START)
+        host.run("chmod +x /usr/bin/*consul && useradd --system consul")
+        host.run("setcap cap_net_bind_service=+ep /usr/bin/consul")
         host.run("install -d -m 750 -o consul -g consul /etc/consul.d /opt/consul")
     first.run("consul tls ca create && consul tls cert create -server")
     first.run("consul tls cert create -client")
@@ -99,6 +118,7 @@ def set_up_consul(hosts):
         config = {
             "data_dir": "/opt/consul",
             "encrypt": key,
+            "ports": {"dns": 53},
             "retry_join": [each.address for each in hosts],
             "disable_update_check": True,
             "primary_datacenter": "dc1",
@@ -190,20 +210,49 @@ def check_lictor(hosts, node_ids):
     for host in hosts:
         assert host.run("systemctl show --value -p Id consul") == "lictor.service"
         host.run("! pgrep -f '^/usr/bin/consul agent'")
+        host.until("busybox nslookup -type=a pg.service.consul 127.0.0.1 | grep -q 10.0.0")
     deadline = time.monotonic() + 90
     while (doctor := hosts[0].attempt(f"{AS_ROOT} lictor doctor")).returncode:
         assert time.monotonic() < deadline, doctor.stdout
         time.sleep(5)
 
 
-def journey(hosts):
-    first = hosts[0]
-    node_ids, files = check_site(hosts), first.run(DIGEST)
+@contextmanager
+def fault(host, unit, line):
+    """A line in the ``[Service]`` of a unit, which applies from its next start on."""
+    path = Path(FAULT.format(unit))
+    host.run(f"mkdir -p {path.parent}")
+    host.write(path, f"[Service]\n{line}\n")
+    host.run("systemctl daemon-reload")
+    yield
+    host.run(f"rm {path} && systemctl daemon-reload")
 
+
+def fail_after_the_import(hosts):
+    """Leaves all hosts moved."""
+    *others, last, client = hosts
+    for host in others:
+        host.run(MOVE)
+    with fault(last, "lictor", "AmbientCapabilities="):  # it opens port 53 after the import
+        print(said := last.run(f"! {MOVE}"))
+        assert "h1, h2, h3" in said
+        last.run("! pgrep -f '^/usr/bin/consul agent'")
+    last.until(MOVE)
+    client.run(MOVE)
+
+
+def move_one(hosts, node_ids):
+    first = hosts[0]
     announce("A dry run; one host is interrupted, moves and returns")
     print(first.run(DRY_RUN))
     first.run("test ! -e /etc/lictor && systemctl is-active consul")
     assert "on them first" in hosts[3].run(f"! {MOVE}")
+    with fault(first, "consul", "ProtectSystem=strict"):
+        assert "pid_file" in first.run(f"! {DRY_RUN}")
+    with fault(first, "lictor", "ExecStartPre=/bin/false"):
+        print(first.run(f"! {MOVE}"))
+    first.run("pgrep -f '^/usr/bin/consul agent' && test ! -e /var/lib/lictor")
+    check_site(hosts)
     for step in STEPS:  # the command ends when it cannot print the next step
         first.attempt(f"{MOVE} | sed '/{step}/q'")
         first.run(GO_BACK)
@@ -217,11 +266,15 @@ def journey(hosts):
     assert check_site(hosts) == node_ids
     check_programs(hosts)
 
+
+def move_all(hosts, node_ids):
+    first = hosts[0]
     announce("All hosts move, one after the other")
     began = time.time()
     for host in hosts:
         print(outcome := host.run(MOVE))
     assert "is ready" in outcome
+    assert "valid!" in host.run(outcome.rpartition(": ")[2])
     print(f"Writes paused for {(pause := check_programs(hosts, began)):.0f} s")
     assert pause < MAX_PAUSE
     check_lictor(hosts, node_ids)
@@ -244,8 +297,17 @@ def journey(hosts):
     print(hosts[3].run("lictor install && systemctl restart lictor writer job"))
     check_lictor(hosts, node_ids)
 
+
+def go_back(hosts, node_ids):
+    first = hosts[0]
     announce("The way back")
-    first.run(f"mv /usr/bin/consul . && ! {GO_BACK} && mv consul /usr/bin")
+    for host in hosts[:3]:
+        host.run(LET_A_WEEK_PASS)
+    first.run(f"mv /usr/bin/consul . && ! {GO_BACK} && cp consul /usr/bin")
+    assert "setcap" in first.run(f"! {GO_BACK} && mv consul /usr/bin")
+    print(first.run(f"chmod -x /usr/bin/start-consul && ! {GO_BACK}"))
+    first.run(f"chmod +x /usr/bin/start-consul && systemctl is-active lictor && {LET_A_WEEK_PASS}")
+    check_lictor(hosts, node_ids)
     first.run(f"{AS_ROOT} consul kv put after 1 && consul kv delete ready")
     # Consul may have removed the server that moved first, so only that one can be missing.
     forgotten, second, *_ = hosts
@@ -257,11 +319,25 @@ def journey(hosts):
     print(said)
     second.until(f"{AS_ROOT} consul kv put back 1")
     assert f"still runs on {forgotten.name}" in second.run(f"! {MOVE}")
-    forgotten.run(f"{AS_ROOT} {GO_BACK}")
-    assert all(name in said for name in ("after", "ready", "later"))
+    said_first = forgotten.run(f"{AS_ROOT} {GO_BACK}")
+    assert "later" in said
+    for each in (said, said_first):
+        assert "added: key after" in each
+        assert "deleted: key ready" in each
+        assert "incomplete" not in each
     assert check_site(hosts) == node_ids
     assert first.run(f"{AS_ROOT} consul kv get ready") == "1"
-    assert first.run(DIGEST) == files
+
+
+def journey(hosts, add_host):
+    node_ids, files = check_site(hosts), hosts[0].run(DIGEST)
+    move_one(hosts, node_ids)
+    move_all(hosts, node_ids)
+    go_back(hosts, node_ids)
+    assert hosts[0].run(DIGEST) == files
+    announce("A server that has given its state does not start Consul again")
+    fail_after_the_import(hosts)
+    after_move.follow_guide(hosts, add_host("h5"), AS_ROOT)
     announce("Passed")
 
 
@@ -272,15 +348,18 @@ def main(journey, description):
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Network() as network:
         deb = Packages(options.packages or network.folder).built_deb()
-        hosts = [network.boot(name) for name in ("h1", "h2", "h3", "h4")]
-        for host in hosts:
-            host.copy(deb)
+
+        def add_host(name):
+            (host := network.boot(name)).copy(deb)
             host.run(f"dpkg -i {deb.name}")
+            return host
+
+        hosts = [add_host(name) for name in ("h1", "h2", "h3", "h4")]
         try:
             set_up_consul(hosts)
-            journey(hosts)
+            journey(hosts, add_host)
         except (AssertionError, TimeoutError):
-            for host in hosts:
+            for host in network.hosts.values():
                 print(host.name, host.attempt("journalctl -n 150").stdout, sep="\n")
             raise
 

@@ -10,7 +10,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 from support import markdown
 
-from .from_consul import DIGEST, ROOT, check_lictor, check_programs, check_site, main, read
+from .from_consul import (
+    DIGEST,
+    LET_A_WEEK_PASS,
+    ROOT,
+    check_lictor,
+    check_programs,
+    check_site,
+    fault,
+    main,
+    read,
+)
 from .network import announce
 
 GUIDE = markdown.ROOT / "docs/guides/migrating.md"
@@ -78,6 +88,10 @@ def take_back(hosts):
     operator.interrupt(first, STEP, SPLIT_STEPS)
     operator.start(hosts[:3])
     assert "add -live" in client.run("! lictor install -from-consul")
+    with fault(client, "lictor", "ExecStartPre=/bin/false"):
+        print(client.run(f"{EXPORT}; ! {STEP}"))
+    client.run("pgrep -f '^/usr/bin/consul agent'")
+    check_site(hosts)
     for host in (first, client):
         operator.swap(host)
     check_site(hosts)
@@ -87,13 +101,15 @@ def take_back(hosts):
     check_site(hosts)
     assert "migrate abort" in first.run(f"{EXPORT}; ! {GO_BACK}")
     operator.run(first, ABORT)
+    for host in hosts[:3]:
+        host.run(LET_A_WEEK_PASS)
     for host in hosts:
         operator.run(host, GO_BACK)
     check_traces(hosts)
     assert first.run(DIGEST) == files
 
 
-def journey(hosts):
+def journey(hosts, _):
     first, operator, node_ids = hosts[0], Operator(), check_site(hosts)
     for host in hosts:
         host.write("consul.token", ROOT)

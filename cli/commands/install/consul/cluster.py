@@ -11,9 +11,11 @@ import socket
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from itertools import product
+from pathlib import Path
 from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
 from typing import Any, Final
 
+import structlog
 from msgspec.structs import replace
 
 from lictor.cli.commands.init.access import retry
@@ -21,7 +23,7 @@ from lictor.cli.commands.install import system
 from lictor.cli.commands.install.layout import DATA
 from lictor.cli.commands.install.plan import local
 from lictor.cli.commands.migrate.client import MIGRATION
-from lictor.client.errors import AgentError, PermissionDenied
+from lictor.client.errors import AgentError, PermissionDenied, Refused
 from lictor.client.http import agent_socket
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings, with_environment
@@ -109,20 +111,38 @@ def require_all_returned(config: AgentConfig, key: str) -> None:
     former = max(DATA.parent.glob(f"{DATA.name}.[0-9]*T*"), default=None)
     if former is None or (config.listeners.http and not _has_leader(config)):
         return
-
-    async def ask() -> dict[str, list[Member]]:
-        runtime = system_runtime(batched_udp=False)
-        keyring = Keyring([decode_key(key)]) if key else None
-        addresses = list(former_members(runtime, former))
-        return await ask_for_members(config, runtime, keyring, addresses)
-
-    seen = (member for members in asyncio.run(ask()).values() for member in members)
-    servers = (it for it in seen if is_server(it) and cluster_id_of(it.tags))
+    servers = (
+        it for it in members_seen(config, key, former) if is_server(it) and cluster_id_of(it.tags)
+    )
     if names := sorted({it.name for it in servers}):
         raise Failure(
             f"Error: Lictor still runs on {', '.join(names)}, with the data of an earlier move",
             "That would replace Consul's later writes. Run `lictor install -uninstall` there.",
         )
+
+
+def members_seen(
+    config: AgentConfig, key: str, data_dir: Path, addresses: Sequence[str] = ()
+) -> list[Member]:
+    """The live members according to the agents that ``data_dir`` knows, and at ``addresses``."""
+
+    async def ask() -> dict[str, list[Member]]:
+        runtime = system_runtime(batched_udp=False)
+        keyring = Keyring([decode_key(key)]) if key else None
+        peers = list({*former_members(runtime, data_dir), *addresses})
+        return await ask_for_members(config, runtime, keyring, peers)
+
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # the pool would print
+    return [member for members in asyncio.run(ask()).values() for member in members]
+
+
+def answers(http: Sequence[Listen]) -> bool:
+    """Whether an agent answers at one of these addresses, with any status. It needs no leader."""
+    try:
+        HTTPClient(ConnectionSettings(address=local(http).text)).get("/", timeout=PROBE_TIMEOUT)
+    except AgentError as error:
+        return isinstance(error, Refused)
+    return True
 
 
 def _has_leader(config: AgentConfig) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 from contextlib import chdir
 from functools import partial
+from pathlib import Path
+from time import monotonic  # noqa: TID251 - a command has no Runtime
 
 import msgspec
 from msgspec.structs import replace
@@ -24,10 +26,13 @@ from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig, InvalidConfig
+from lictor.registry.config.consul_directory import GOSSIP_LOG
 from lictor.registry.snapshots.archive import Damaged
+from lictor.shell import join
 
-from . import cluster, move
+from . import cluster, move, rehearsal, way_back
 from .dropped import dropped_writes
+from .failed_start import find_state_holders
 from .inspection import consul_pid, inspect_consul, manual_swap, running_agent
 from .live import new_split, next_steps, plan_merge, plan_split, plan_unsplit
 from .record import (
@@ -62,6 +67,7 @@ def replace_consul(*, live: bool, accept_loss: bool, dry_run: bool, timeout: flo
             finish = changes.Remove(CONFIG / UNTIL_FINISH), _record(consul)
             apply_all(finish, dry_run=dry_run, timeout=timeout)
         if consul is not None:
+            way_back.require_user(consul)
             _swap(consul, live=live, dry_run=dry_run, timeout=timeout)
 
 
@@ -92,6 +98,8 @@ def _prepare(*, live: bool, accept_loss: bool, dry_run: bool, timeout: float) ->
         is_splitting = live and agent.config.server and split is None
         check_consul_directory(replace(config, server=True) if is_splitting else config)
     echo(*(f"Warning: {it}" for it in warnings if not it.startswith(_NO_NEWS)), err=True)
+    consul = rehearsal.with_low_ports(consul, config)
+    rehearsal.rehearse(consul, facts, pid)
     if not live:
         if agent.config.server:
             cluster.require_all_returned(agent.config, agent.key)
@@ -119,7 +127,7 @@ def _preview(consul: Replaced) -> tuple[Facts, AgentConfig, list[str]]:
     return facts, config, list(warnings)
 
 
-def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> None:
+def _plan_swap(consul: Replaced) -> tuple[Facts, AgentConfig, list[changes.Change]]:
     with chdir(consul.working_directory):
         facts, config, _ = _preview(consul)
         if RECORD.exists() and consul_pid():
@@ -131,25 +139,68 @@ def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> Non
     if not SAVED_UNITS.exists():
         planned.append(changes.MakeDirectory(SAVED_UNITS, 0o700))
     planned += move.plan_swap(consul, facts.program, is_server=config.server)
+    return facts, config, planned
+
+
+def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> None:
+    facts, config, planned = _plan_swap(consul)
     remarks = list(notes(facts, config, planned))
     if live and consul.is_finished and (split := read_split()):
         planned += plan_merge(split)
         remarks = []  # they ask for the restart that this does
-    carry_out(planned, dry_run=dry_run, timeout=timeout)
-    echo(*remarks)
-    if dry_run:
-        return
+    # Once an agent has run here, Consul's state is outdated, and only an operator may go back.
+    is_first_start = bool(consul_pid()) and not (DATA / "node-id").exists()
     agent = f"The {'server' if config.server else 'client'} {config.node_name}"
-    if reason := move.await_start(timeout):
-        echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
-        return
-    await_member(config, resolves=False, timeout=timeout)
-    echo(f"{agent} {verdict(config, resolves=False) if consul.had_names else 'is ready.'}")
+    try:
+        carry_out(planned, dry_run=dry_run, timeout=timeout)
+        echo(*remarks)
+        if dry_run:
+            return
+        if reason := move.await_start(timeout):
+            echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
+        else:
+            await_member(config, resolves=False, timeout=timeout)
+            ready = verdict(config, resolves=False) if consul.had_names else "is ready."
+            echo(f"{agent} {ready}")
+    except (Failure, ClientError, OSError) as error:
+        if dry_run or consul.is_finished or not RECORD.exists():
+            raise
+        failure = error if isinstance(error, Failure) else Failure(f"Error: {error}")
+        where = "here" if consul.is_live else "on every host that has moved"
+        outcome = [f"Or return to Consul: run `lictor install -uninstall` {where}."]
+        if is_first_start and not move.is_starting():
+            outcome = _fall_back(consul, config, timeout)
+        raise Failure(failure.message, *failure.details, *outcome) from error
+    if is_first_start:
+        folders = join([*consul.config_paths, str(CONFIG)])
+        echo(f"To check this agent's settings after a change: lictor validate {folders}")
     if live and not consul.is_finished:
         echo(
             "Move the next host when `lictor migrate status` succeeds.",
             "After `lictor migrate finish`, run `lictor install -from-consul -live` here again.",
         )
+
+
+def _fall_back(consul: Replaced, config: AgentConfig, timeout: float) -> list[str]:
+    """Start Consul again if that is safe. Returns what the operator must know."""
+    echo("Lictor did not start.")
+    try:
+        if move.is_alias():
+            system.run("systemctl", "stop", "--job-mode=ignore-dependencies", AGENT_UNIT)
+        if holders := find_state_holders(consul, config):
+            system.run("systemctl", "start", "--no-block", AGENT_UNIT)
+            return [
+                "Consul stays stopped, because other servers of Lictor may have this one's state.",
+                "To return to Consul, run `lictor install -uninstall` on each client that has "
+                f"moved, and on these servers: {', '.join(sorted([config.node_name, *holders]))}",
+            ]
+        _start_consul(consul, way_back.kept_data(), dry_run=False, timeout=timeout)
+    except (Failure, StorageError, OSError) as error:
+        advice = "run `lictor install -uninstall`" if RECORD.exists() else "start Consul"
+        return [*str(error).splitlines(), f"So Consul is not back. Correct that, and {advice}."]
+    if config.server or consul.is_live:
+        return ["Consul runs again on this host, as it did before."]
+    return ["Consul runs again on this host, but its servers have moved."]
 
 
 def return_to_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> None:
@@ -162,24 +213,58 @@ def return_to_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> Non
             run(list(plan_unsplit(split)))
         elif consul.is_finished:
             run(removal())
-            echo("The migration has finished, so Consul does not return. Lictor's data is kept.")
+            if not dry_run:
+                echo("The migration has finished, so Consul does not return. The data is kept.")
         else:
             if consul.is_live and not accept_loss:
                 _require_unfinished()
-            planned = list(move.plan_return(consul))
-            apply_all(removal(), dry_run=dry_run, timeout=timeout)
-            if dropped := _dropped_writes(consul):  # now, since a later step may fail
-                echo("Consul lacks these changes, so repeat them there:")
-                echo(*(f"  {line}" for line in dropped))
-            run(planned)
-            if dry_run:
-                return
-            if not consul.is_live:
+            way_back.require_return(consul, accept_loss=accept_loss)
+            _go_back(consul, dry_run=dry_run, timeout=timeout)
+            if not (dry_run or consul.is_live):
                 echo("Consul has the data of the move, and serves once all its servers run.")
-            elif split:
+            elif split and not dry_run:
                 echo("To end the move, run this command again after `lictor migrate abort`.")
-            if dropped:
-                echo("Repeat in Consul the changes that are listed above.")
+
+
+def _go_back(consul: Replaced, *, dry_run: bool, timeout: float) -> None:
+    """If Consul exits before it has met another agent, Lictor takes its place again."""
+    kept, before = way_back.kept_data(), _gossip_log(consul)
+    try:
+        _start_consul(consul, kept, dry_run=dry_run, timeout=timeout)
+    except way_back.NoAnswer as error:
+        advice = f"Lictor is gone, and its data is in {kept}. Correct the cause, and start Consul."
+        has_run = before != _gossip_log(consul) or not isinstance(error, way_back.Exited)
+        if not has_run and (kept / "node-id").exists():
+            echo("Consul did not start, so Lictor returns.")
+            stop = changes.systemctl("stop", "--job-mode=ignore-dependencies", UNIT)
+            apply_all([stop, changes.MoveData(kept, DATA)], dry_run=False, timeout=timeout)
+            apply_all(_plan_swap(consul)[2], dry_run=False, timeout=timeout)
+            move.await_start(timeout)
+            advice = (
+                "Lictor's agent runs again, but its proxies and `lictor-run@` are disabled. "
+                "Correct the cause, and run this command again."
+            )
+        raise Failure(error.message, *error.details, advice) from error
+
+
+def _gossip_log(consul: Replaced) -> bytes:
+    path = Path(consul.data_dir, GOSSIP_LOG)
+    return path.read_bytes() if path.exists() else b""
+
+
+def _start_consul(consul: Replaced, kept: Path, *, dry_run: bool, timeout: float) -> None:
+    """Replace Lictor with Consul, and move Lictor's data to ``kept``."""
+    planned = list(way_back.plan_return(consul, kept))
+    first = [*way_back.plan_renewal(consul.data_dir), *removal()]
+    apply_all(first, dry_run=dry_run, timeout=timeout)
+    if dropped := _dropped_writes(consul):  # now, since a later step may fail
+        echo("Consul lacks these changes, so repeat them there:")
+        echo(*(f"  {line}" for line in dropped))
+    wait = partial(way_back.await_consul, consul, monotonic())
+    planned.append(changes.Call("Wait for an answer from Consul", wait))
+    carry_out(planned, dry_run=dry_run, timeout=timeout)
+    if dropped and not dry_run:
+        echo("Repeat in Consul the changes that are listed above.")
 
 
 def _require_unfinished() -> None:

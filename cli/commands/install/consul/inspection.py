@@ -37,9 +37,9 @@ from lictor.registry.snapshots.losses import line, report_of
 from lictor.registry.state.store import State
 from lictor.shell import command_line
 
-from . import cluster, translation
+from . import cluster, process, translation
 from .raft_copy import as_user, export_consul
-from .record import GUARD, SNAPSHOT, UNIT, UNTIL_FINISH, Replaced, read_split
+from .record import FLAGS, GUARD, SNAPSHOT, UNIT, UNTIL_FINISH, Replaced, read_split
 from .split import CONSUL, LICTOR, derived_key, is_moving
 
 MESH_BY_DEFAULT: Final = (1, 14)
@@ -90,17 +90,17 @@ class Running(NamedTuple):
 
 def running_agent(pid: int, *, live: bool) -> Running:
     """The agent that runs as ``pid``."""
-    process, split = Path(f"/proc/{pid}"), read_split()
-    name, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1]
+    proc, split = Path(f"/proc/{pid}"), read_split()
+    name, *words = os.fsdecode((proc / "cmdline").read_bytes()).split("\0")[:-1]
     flags = _flags(name, list(split.words) if split else words)
-    directory = (process / "cwd").readlink()
+    directory = (proc / "cwd").readlink()
     flags[agent_flags.PATHS] = paths = [directory / it for it in flags[agent_flags.PATHS]]
     settings = agent_flags.settings(flags)
     with chdir(directory):
         config = load_on_host(paths=paths, fragments=flags["hcl"], flags=settings).config
     given = sources.merge(as_written(paths, flags["hcl"]), sources.from_flags(settings))
-    program = str((process / "exe").readlink()).removesuffix(" (deleted)")
-    said = system.run(*as_user(process.owner()), program, "version")
+    program = str((proc / "exe").readlink()).removesuffix(" (deleted)")
+    said = system.run(*as_user(proc.owner()), program, "version")
     version = tuple(map(int, re.findall(r"\d+", said)[:2]))
     if version >= MESH_BY_DEFAULT and lookup(given, "connect.enabled") is None:
         put(given, "connect.enabled", value=True)
@@ -121,7 +121,7 @@ def running_agent(pid: int, *, live: bool) -> Running:
         pid=pid,
         program=program,
         version=version,
-        group=process.group(),
+        group=proc.group(),
         directory=directory,
         words=split.words if split else tuple(words),
         flags=flags,
@@ -135,16 +135,22 @@ def running_agent(pid: int, *, live: bool) -> Running:
 
 def inspect_consul(agent: Running, *, live: bool, accept_loss: bool) -> Replaced:
     """What replaces ``agent``. Prints what will not carry over."""
-    shown = properties(UNIT, "DynamicUser", "DropInPaths", "UnitFileState")
+    shown = properties(UNIT, "DynamicUser", "User", "DropInPaths", "UnitFileState")
     if shown["DynamicUser"] == "yes":
         raise Failure(f"Error: {UNIT} has DynamicUser; give it a user of its own")
+    owner = Path(f"/proc/{agent.pid}")
+    if (shown["User"] or "root") not in {owner.owner(), str(owner.stat().st_uid)}:
+        raise Failure(
+            f"Error: Consul runs as {owner.owner()}, but {UNIT} does not start it as that user",
+            f"Give the unit User={owner.owner()}, and restart it. Lictor takes the unit's user.",
+        )
     unit = translation.sections(system.run("systemctl", "cat", UNIT))
     for name in translation.hooks(unit):
         echo(f"Warning: the command in {name} of {UNIT} will no longer run", err=True)
     config, data_dir = agent.config, agent.directory / agent.config.data_dir
     consul = Replaced(
         program=agent.program,
-        user=Path(f"/proc/{agent.pid}").owner(),
+        user=owner.owner(),
         working_directory=str(agent.directory),
         data_dir=str(data_dir),
         config_paths=tuple(map(str, agent.flags[agent_flags.PATHS])),
@@ -156,11 +162,14 @@ def inspect_consul(agent: Running, *, live: bool, accept_loss: bool) -> Replaced
         dependents=running_dependents(UNIT),
         had_names=programs_resolve(config),
         is_live=live,
+        license_variables=translation.license_variables(
+            process.environment(agent.pid), agent.given.get("license_path", ""), agent.directory
+        ),
     )
     # The names sort as Consul applies the sources, and before the operator's own files.
-    files = {f"01-consul-flags-{at}.hcl": text for at, text in enumerate(agent.flags["hcl"])}
+    files = {f"{FLAGS}-{at}.hcl": text for at, text in enumerate(agent.flags["hcl"])}
     if given := agent_flags.settings(agent.flags):
-        files["01-consul-flags.hcl"] = translation.hcl(given)
+        files[f"{FLAGS}.hcl"] = translation.hcl(given)
     moved = _move_settings(agent, data_dir)
     if live:
         moved["encrypt"] = lictor_key(agent)

@@ -48,6 +48,7 @@ from .split import (
     side_files,
     start_flags,
 )
+from .way_back import plan_renewal
 
 
 def new_split(agent: Running, consul: Replaced, program: Path) -> Split | None:
@@ -171,6 +172,7 @@ def plan_unsplit(split: Split) -> Iterator[Change]:
             "Error: this host is back on Consul, and the migration still runs",
             "Once all hosts are back, run `lictor migrate abort`, and then this command again.",
         )
+    yield from plan_renewal(split.data_dir)
     yield from _remove_side(LICTOR, leaves=False)
     if saved.exists():
         yield Run(("mv", "-T", str(saved), str(raft)))

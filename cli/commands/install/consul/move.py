@@ -1,4 +1,4 @@
-"""Replaces Consul's agent with Lictor's, and the reverse. Functions raise Failure or OSError.
+"""Replaces Consul's agent with Lictor's. Functions raise Failure or OSError.
 
 Invariants
     I1  The guard is written before Consul stops, and removed after Lictor has. So Consul takes no
@@ -12,21 +12,20 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic, sleep, time  # noqa: TID251 - a command has no Runtime
 from typing import Final
 
 from lictor.cli.commands.install import system, templates
 from lictor.cli.commands.install.changes import Call, Change, Remove, Run, Write, systemctl
-from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA
+from lictor.cli.commands.install.layout import AGENT_UNIT, DATA
 from lictor.process.errors import Failure
 from lictor.process.files import saving
 
 from . import cluster
 from .inspection import consul_pid, properties, running_dependents
 from .raft_copy import export_consul
-from .record import ALIAS, GUARD, LINK, RECORD, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
+from .record import ALIAS, GUARD, LINK, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
 
 JOIN_TIME: Final = 3.0
 """Seconds in which servers that run find each other."""
@@ -105,40 +104,10 @@ def await_start(timeout: float) -> str:
         sleep(0.2)
 
 
-def plan_return(consul: Replaced) -> Iterator[Change]:
-    """The changes that bring Consul back, once Lictor's units are removed."""
-    if consul.program and not os.access(consul.program, os.X_OK):
-        raise Failure(f"Error: {consul.program} is gone; install Consul again before you go back")
-    running = running_dependents(AGENT_UNIT) if is_alias() else ()
-    dependents = {it for it in (*consul.dependents, *running) if not it.startswith("lictor")}
-    if LINK.is_symlink() and LINK.readlink().name == "lictor":
-        yield Run(("rm", str(LINK)))
-    if DATA.exists():  # another move must import Consul's state again
-        yield Run(("mv", "-T", str(DATA), f"{DATA}.{datetime.now(UTC):%Y%m%dT%H%M%S}"))
-    for path in map(Path, consul.own_files):
-        if os.path.lexists(SAVED_UNITS / path.name):
-            yield Run(("mv", str(SAVED_UNITS / path.name), str(path)))
-    yield from (Remove(path) for path in (STOP_DROP_IN, GUARD) if path.exists())
-    yield systemctl("daemon-reload")
-    if consul.is_enabled:
-        yield systemctl("enable", UNIT)
-    yield systemctl("start", "--no-block", UNIT, *sorted(dependents))
-    yield from (Remove(CONFIG / name) for name in consul.settings)
-    yield from (Remove(SAVED_UNITS), Remove(RECORD))
-    yield Call("Check that Consul's agent runs", _await_consul)
-
-
-def _await_consul(timeout: float) -> None:
-    began, deadline = time(), monotonic() + min(timeout, 10 * JOIN_TIME)
-    while monotonic() < deadline:
-        pid = consul_pid()
-        sleep(JOIN_TIME / 3)
-        if pid and pid == consul_pid():
-            return
-    failure = system.unit_failure(
-        "Error: Lictor is gone, but Consul does not run", UNIT, since=began
-    )
-    raise Failure(failure.message, *failure.details[:-1], "Correct the cause, and start it.")
+def is_starting() -> bool:
+    """Whether the agent has a process that has not failed yet."""
+    unit = properties(AGENT_UNIT, "MainPID", "NRestarts")
+    return unit["MainPID"] != "0" and unit["NRestarts"] == "0"
 
 
 def is_alias() -> bool:

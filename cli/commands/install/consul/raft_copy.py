@@ -57,7 +57,7 @@ def export_consul(consul: Replaced, *, pid: int = 0) -> bytes:
         agent = (consul.program, "agent", f"-data-dir={raft.parent}", *flags)
         done = subprocess.run(  # noqa: S603
             ["unshare", "--net", *as_user(consul.user), *agent],  # noqa: S607
-            env={"PATH": system.PATH},
+            env={"PATH": system.PATH, **consul.license_variables},
             cwd=raft.parent,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

@@ -19,6 +19,8 @@ RECORD: Final = OPERATOR / "consul.json"
 SAVED_UNITS: Final = OPERATOR / "consul-unit"
 SNAPSHOT: Final = DATA / "consul.snap"
 LINK: Final = Path("/usr/local/bin/consul")
+FLAGS: Final = "01-consul-flags"
+"""The start of the names of the files that have the flags of Consul's unit."""
 
 MOVE: Final = Path("/etc/lictor-move")
 """Exists from the first step of a live move to the last."""
@@ -57,6 +59,10 @@ class Replaced(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it was swapped during a live migration."""
     is_finished: bool = False
     """Whether that migration has finished, so that Consul must never return."""
+    needs_setcap: bool = False
+    """Whether its program had capabilities, and listened on a port that needs one."""
+    license_variables: dict[str, str] = {}
+    """The variables that give a server of Consul Enterprise its licence."""
 
 
 class Split(msgspec.Struct, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
 MAX_JOIN_ADDRESSES: Final = 10
@@ -47,6 +48,14 @@ def hooks(unit: Mapping[str, list[str]]) -> list[str]:
     """The names of the settings with commands that no longer run."""
     dropped = (it for it in unit["Service"] if _HOOK.match(it) and not _PREPARATION.match(it))
     return sorted({line.partition("=")[0] for line in dropped})
+
+
+def license_variables(variables: Mapping[str, str], setting: str, folder: Path) -> dict[str, str]:
+    """Consul's licence, for a run without its files. ``setting`` is its ``license_path``."""
+    if text := variables.get("CONSUL_LICENSE"):
+        return {"CONSUL_LICENSE": text}
+    path = variables.get("CONSUL_LICENSE_PATH") or setting
+    return {"CONSUL_LICENSE_PATH": str(folder / path)} if path else {}
 
 
 def hcl(settings: Mapping[str, Any]) -> str:
