@@ -74,16 +74,17 @@ class Pods(Hosts):
         subprocess.run(["ip", *command.split()], check=True, timeout=30)
 
 
-def is_ready(agent):
+def readiness(agent):
+    """The status of the route; 0 while the agent does not listen."""
     agent.check_running()
     try:
-        return agent.request("GET", "/v1/lictor/ready", timeout=2.0).status == 200
+        return agent.request("GET", "/v1/lictor/ready", timeout=2.0).status
     except (OSError, http.client.HTTPException):
-        return False
+        return 0
 
 
 def until_ready(agents, **limits):
-    wait_for("readiness", lambda: all(map(is_ready, agents)), **limits)
+    wait_for("readiness", lambda: all(readiness(each) == 200 for each in agents), **limits)
 
 
 def place(cluster, hosts):
@@ -148,9 +149,12 @@ def test_servers_that_all_move_find_each_other_by_name(tmp_path):
             assert put(cluster.agent, "before", "1")
             cluster.kill()
             launch(cluster, hosts)
+            launched = time.monotonic()
+            wait_for("the last start", lambda: all(map(readiness, cluster.servers)))
             began = time.monotonic()
+            print(f"the last server listens {began - launched:.1f} s after its launch")
             wait_for("a leader", lambda: all(map(named, cluster.servers)), seconds=10.0)
-            print(f"a leader is back {time.monotonic() - began:.1f} s after the last launch")
+            print(f"a leader is back {time.monotonic() - began:.1f} s after that")
             until_ready(cluster.servers)
             assert cluster.agent.get("/v1/kv/before?raw") == 1
 
