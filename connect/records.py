@@ -22,6 +22,9 @@ RUN_PREFIX: Final = "lictor/run/"
 """The keys of the rolling restarts of ``lictor run``."""
 DOCKER_MESH_SERVICE: Final = "lictor-docker-mesh"
 """Each ``lictor sync docker -mesh`` is an instance of it, whose check lists its problems."""
+PUBLIC_PORTS: Final = "external-docker-public"
+PUBLISHED_PORTS: Final = "external-docker-published"
+"""Keys in a container's metadata: its public TCP ports, and those that other hosts can reach."""
 
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""

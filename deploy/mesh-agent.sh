@@ -1,5 +1,5 @@
 #!/bin/sh
-# The agent of mesh.yml. Applications can reach its API, so without a token that only shows the services.
+# The agent of lictor.yml and mesh.yml. Without a token, its API only shows the services.
 set -eu
 umask 077
 [ -s /data/management.token ] || cat /proc/sys/kernel/random/uuid >/data/management.token
@@ -45,7 +45,7 @@ report lictor-docker-mesh critical ""
 
 # The published port leads through the network that has the default route.
 gateway=$(echo "${LICTOR_NET:-}" | { IFS=. read -r a b c; printf '..%02X%02X%02X' "${c:-0}" "${b:-0}" "${a:-0}"; })
-if grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:space:]]$gateway" /proc/net/route; then
+if [ -n "${LICTOR_NET:-}" ] && grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:space:]]$gateway" /proc/net/route; then
     report lictor-docker-mesh-route warning "lictor: the UI's port leads through the applications' network, where they can read \
 a browser's token: give the network admin-lictor IPv6 too"
 fi

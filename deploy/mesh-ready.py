@@ -1,4 +1,4 @@
-"""The health check of the sync in mesh.yml. The image has no curl, and urllib is slow to load."""
+"""The health check of the sync in lictor.yml. The image has no curl, and urllib is slow to load."""
 
 import socket
 import sys

@@ -1,5 +1,5 @@
-# Include this file in a Compose project, and label its services with lictor.mesh: see docs/guides/docker.md.
-# It adds a cluster of one server with the UI, and the sync that starts the sidecars.
+# As lictor.yml, but the agent also has a fixed address in the network `default`, for containers with `dns:`.
+# So this file gives that network a subnet: see docs/reference/docker.md.
 services:
   lictor:
     image: &image ${LICTOR_IMAGE:-lictor}

@@ -6,7 +6,6 @@ Source: Linux, ``inet_diag.h`` and ``nfnetlink_conntrack.h``. Functions raise OS
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import struct
 from contextlib import suppress
@@ -14,6 +13,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from .kernel import NETLINK_NETFILTER
+from .netlink import ACKNOWLEDGED, DUMP, ask, attribute
 
 LISTENING: Final = 1 << 10
 CONNECTING: Final = 1 << 2
@@ -22,10 +22,7 @@ CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8
 
 _SOCK_DIAG: Final = 4
 _LIST, _DESTROY, _DELETE_TRACKING = 20, 21, 0x102
-_ACKNOWLEDGED, _DUMP = 0x5, 0x301
-_ERROR, _DONE = 2, 3
 _NESTED: Final = 0x8000
-_HEADER: Final = struct.Struct("=IHH8x")
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
@@ -65,14 +62,14 @@ def tcp_sockets(states: int) -> list[TcpSocket]:
     return [
         TcpSocket(family, message[4:52])
         for family in (socket.AF_INET, socket.AF_INET6)
-        for message in _ask(_SOCK_DIAG, _LIST, _DUMP, _selection(family, states, bytes(48)))
+        for message in ask(_SOCK_DIAG, _LIST, DUMP, _selection(family, states, bytes(48)))
     ]
 
 
 def reset(one: TcpSocket) -> bool:
     """End it at both sides. Return False if the kernel was built without this."""
     try:
-        _ask(_SOCK_DIAG, _DESTROY, _ACKNOWLEDGED, _selection(one.family, CONNECTED, one.id))
+        ask(_SOCK_DIAG, _DESTROY, ACKNOWLEDGED, _selection(one.family, CONNECTED, one.id))
     except OSError as error:
         if error.errno == errno.EOPNOTSUPP:
             return False
@@ -85,33 +82,13 @@ def forget(one: TcpSocket) -> None:
     """Delete its connection tracking, so that NAT sees its next packet as the first."""
     own, peer = one.addresses
     family, kind = (socket.AF_INET, 1) if len(own) == 4 else (socket.AF_INET6, 3)
-    hosts = _attribute(kind, own) + _attribute(kind + 1, peer)
+    hosts = attribute(kind, own) + attribute(kind + 1, peer)
     values = bytes([socket.IPPROTO_TCP]), one.id[:2], one.id[2:4]
-    ports = b"".join(_attribute(*each) for each in enumerate(values, 1))
-    flow = _attribute(_NESTED | 1, _attribute(_NESTED | 1, hosts) + _attribute(_NESTED | 2, ports))
+    ports = b"".join(attribute(*each) for each in enumerate(values, 1))
+    flow = attribute(_NESTED | 1, attribute(_NESTED | 1, hosts) + attribute(_NESTED | 2, ports))
     with suppress(FileNotFoundError):  # it is not tracked
-        _ask(NETLINK_NETFILTER, _DELETE_TRACKING, _ACKNOWLEDGED, bytes([family, 0, 0, 0]) + flow)
+        ask(NETLINK_NETFILTER, _DELETE_TRACKING, ACKNOWLEDGED, bytes([family, 0, 0, 0]) + flow)
 
 
 def _selection(family: int, states: int, id_: bytes) -> bytes:
     return struct.pack("=BBxxI", family, socket.IPPROTO_TCP, states) + id_
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
-
-
-def _ask(protocol: int, kind: int, flags: int, body: bytes) -> list[bytes]:
-    messages: list[bytes] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
-        link.send(_HEADER.pack(_HEADER.size + len(body), kind, flags) + body)
-        data = b""
-        while True:
-            data = data or link.recv(65536)
-            length, kind, _ = _HEADER.unpack_from(data)
-            message, data = data[_HEADER.size : length], data[length + -length % 4 :]
-            if kind in {_ERROR, _DONE}:
-                if code := -struct.unpack_from("=i", message)[0]:
-                    raise OSError(code, os.strerror(code))
-                return messages
-            messages.append(message)

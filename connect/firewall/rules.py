@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Final
 
+from .sources import FIXED_SOURCES, stand_in_prefixes
+
 INBOUND: Final = "CONSUL_PROXY_INBOUND"
 IN_REDIRECT: Final = "CONSUL_PROXY_IN_REDIRECT"
 OUTPUT: Final = "CONSUL_PROXY_OUTPUT"
@@ -28,6 +30,14 @@ PASSED: Final = "4c49:4354"
 
 The packet mark is used by VPNs and Kubernetes, whereas loopback has no use for a priority.
 """
+MESH_DSCP: Final = 0x17
+"""Marks a call from one container's sidecar to another. Source: RFC 2474, a value for local use."""
+UDP_LOG_GROUP: Final = 86
+"""The group of the kernel's packet log to which a container's dropped UDP goes."""
+
+_SYN: Final = "tcp flags & (syn|ack) == syn"
+_REFUSAL: Final = "tcp flags & rst == rst tcp sequence 0"
+"""Only the reset for a port without a listener has the number 0."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -201,50 +211,135 @@ def _port_chains(port: int, local: Sequence[str], delay: int) -> list[str]:
     ]
 
 
-def container_inbound(public: Sequence[tuple[int, str]], listening: Sequence[int] = ()) -> str:
-    """An nftables table that closes all but the ``public`` ports, for the life of the network.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ContainerPorts:
+    """Who reaches which ports of a container."""
+
+    public: Sequence[tuple[int, str]] = ()
+    """Open to all, each with its protocol."""
+    for_host: Sequence[int] = ()
+    """TCP ports that are open to the ``gateways``, from which the host's connections come."""
+    gateways: Sequence[str] = ()
+    sidecar: int = 0
+    """The sidecar's listener for the declared port, if there is one."""
+    other_ports: int = 0
+    """The sidecar's listener for all other TCP ports; 0 if those are closed to the mesh too."""
+    excluded: Sequence[int] = ()
+    """The TCP ports that do not lead to that listener."""
+
+
+def container_inbound(
+    ports: ContainerPorts, listening: Sequence[int] = (), *, logs_udp: bool = False
+) -> str:
+    """An nftables table that closes a container's ports, for the life of its network.
 
     It drops a new connection instead of refusing it, so that a caller which has just started keeps
-    trying until it has its own sidecar. The earlier connections to ``listening`` carry no more.
+    trying until it has its own sidecar. Only the first packet of a sidecar has :data:`MESH_DSCP`,
+    which leads it to this container's sidecar. That mark grants nothing: mutual TLS follows.
+    The earlier connections to ``listening`` carry no more.
     """
     reset = "tcp flags & rst == 0 reject with tcp reset"
+    marked = [f"{_SYN} {family} dscp {MESH_DSCP}" for family in ("ip", "ip6")]
+    hosts = [(_family(at), at, port) for at in ports.gateways for port in ports.for_host]
+    own = [f"tcp dport {ports.sidecar}"] if ports.sidecar else []
+    redirection = []
+    if ports.other_ports:
+        own.append(f"tcp dport {ports.other_ports} ct status dnat")
+        direct = {*ports.excluded, *(port for port, kind in ports.public if kind == "tcp")}
+        redirection = [
+            # the sidecar dials the original address: neither loopback, nor another host
+            "fib daddr type != local accept",
+            "ip daddr 127.0.0.0/8 accept",
+            *(f"tcp dport {port} accept" for port in sorted(direct)),
+            *(f"{each} redirect to :{ports.other_ports}" for each in marked),
+        ]
+    log = f"meta l4proto udp limit rate 20/second log group {UDP_LOG_GROUP} snaplen 64"
     return _replaced_table(
         "lictor-inbound",
+        prerouting_nat=redirection,
         input_filter=[
             "iif lo accept",
-            *(f"{protocol} dport {port} accept" for port, protocol in public),
-            "tcp flags & (syn|ack) == syn drop",
+            *(f"{protocol} dport {port} accept" for port, protocol in ports.public),
+            *(f"{family} saddr {at} tcp dport {port} accept" for family, at, port in hosts),
+            *(f"{listener} {each} ct mark set {MESH_DSCP}" for listener in own for each in marked),
+            *(f"{listener} accept" for listener in own),
+            *(f"{each} {reset}" for each in marked),
+            f"{_SYN} drop",
             *(f"tcp dport {port} {reset}" for port in listening),
             "meta l4proto { 1, 6, 58 } accept",  # ICMP, TCP and ICMPv6
             "ct direction reply accept",
+            *([log] if logs_udp else []),
             "drop",
         ],
         output_filter=[
+            f"ct mark {MESH_DSCP} {_REFUSAL} drop",  # a neighbor retries while the sidecar starts
             "oif lo accept",
             "ct status dnat accept",
+            "ct status snat accept",
+            *(f"{family} daddr {at} tcp sport {port} accept" for family, at, port in hosts),
             *(f"tcp sport {port} {reset}" for port in listening),
         ],
     )
 
 
-def container_outbound(user: int, port: int, name_server: str, dns_port: int) -> str:
-    """A table that redirects the TCP calls and the DNS queries of all but ``user``."""
+def container_outbound(
+    user: int, port: int, name_server: str, dns_port: int, subnets: Sequence[str] = ()
+) -> str:
+    """A table that redirects the TCP calls and the DNS queries of all but ``user``.
+
+    It marks the calls of that user, the sidecar, to the container's own ``subnets``.
+    """
     return _replaced_table(
         "lictor-outbound",
-        # While nothing listens, a call is retried and not refused. Only such a reset has number 0.
-        output_raw=[f"tcp sport {port} tcp flags & rst == rst tcp sequence 0 drop"],
+        # While nothing listens, a call is retried and not refused.
+        output_raw=[f"tcp sport {port} {_REFUSAL} drop"],
+        output_mangle=[
+            f"meta skuid {user} {_SYN} {_family(each)} daddr {each}"
+            f" {_family(each)} dscp set {MESH_DSCP}"
+            for each in subnets
+        ],
         output_nat=[
             f"meta skuid {user} accept",
             f"ip daddr {name_server} udp dport 53 redirect to :{dns_port}",
             "oif lo accept",
-            f"tcp flags & (syn|ack) == syn redirect to :{port}",
+            f"{_SYN} redirect to :{port}",
         ],
     )
 
 
+def container_sources(user: int, sidecar_port: int, addresses: Sequence[str]) -> str:
+    """A table by which the calls of ``user``, the sidecar, to the application never look local.
+
+    Such a call gets no answer from a listener of the sidecar itself.
+    """
+    return _replaced_table(
+        "lictor-sources",
+        output_filter=[
+            f"ct status snat ct direction reply meta l4proto tcp meta skuid {user} drop"
+        ],
+        postrouting_nat=[
+            "oif != lo accept",
+            "meta l4proto != tcp accept",
+            "ip daddr 127.0.0.0/8 accept",
+            "ip6 daddr ::1 accept",
+            f"tcp dport {sidecar_port} accept",  # the container calls its own service
+            *(
+                f"meta skuid {user} ip saddr {stand_in}.0.0/16"
+                f" snat ip to ip saddr & 0.0.255.255 | {prefix}.0.0"
+                for prefix, stand_in in stand_in_prefixes(addresses).items()
+            ),
+            *(f"meta skuid {user} snat {_family(each)} to {each}" for each in FIXED_SOURCES),
+        ],
+    )
+
+
+def _family(address: str) -> str:
+    return "ip6" if ":" in address else "ip"
+
+
 def _replaced_table(name: str, **chains: list[str]) -> str:
     """Each chain is named for its hook and its place there."""
-    lines = [f"add table inet {name}", f"delete table inet {name}", f"table inet {name} {{"]
+    lines = [deletion(name), f"table inet {name} {{"]
     for chain, rules in chains.items():
         hook, place = chain.split("_")
         # NAT comes before Docker's, which redirects the queries to its resolver

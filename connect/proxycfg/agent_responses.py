@@ -214,6 +214,7 @@ class InstanceCheck(Record, frozen=True, kw_only=True):
     """A health check of an instance."""
 
     status: str = ""
+    check_id: str = msgspec.field(name="CheckID", default="")
 
 
 class ServiceEntry(Record, frozen=True, kw_only=True):

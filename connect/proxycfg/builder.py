@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 
 import msgspec
 
+from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery import extension_scope, upgrades
 from lictor.connect.discovery.config_entries import AccessLogs, InstanceRateLimits, TransparentProxy
 
@@ -51,6 +53,10 @@ def assemble(
     checks, limits = responses.exposed_checks, service.rate_limits.instance_level
     caller = Caller.of(roots, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     upstreams = (upstream_of(each, responses, caller) for each in spec.upstreams)
+    if spec.container:
+        upstreams = (msgspec.structs.replace(it, has_default_timeout=False) for it in upstreams)
+    identity = ServiceIdentity(roots.trust_domain, datacenter, spec.service)
+    parts = (responses.neighbors.applied(each, identity, spec.proxy_id) for each in upstreams)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -73,7 +79,7 @@ def assemble(
             key_sets=dict(responses.key_sets),
         ),
         public=_public(spec, service.protocol or usual, service),
-        upstreams=tuple(map(responses.neighbors.applied, upstreams)),
+        upstreams=tuple(chain.from_iterable(parts)),
         bounds=bounds,
         locality=spec.locality,
         config=dict(spec.config),
@@ -88,6 +94,7 @@ def assemble(
         max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
         native_rate_limits=InstanceRateLimits() if spec.public else limits,
         tracing=proxies.tracing,
+        container=spec.container,
     )
 
 
@@ -158,12 +165,13 @@ def _public(spec: ProxySpec, protocol: str, service: api.ServiceDefaultsEntry) -
         return None
     config = spec.config
     idle = number(config, "local_idle_timeout_ms", -1)
+    timeout = 0 if spec.container else 15_000  # a label adds no time limit
     return Public(
         bind=spec.public,
         app=spec.app,
         protocol=text(config, "protocol", protocol).lower(),
         connect_timeout=number(config, "local_connect_timeout_ms", 5000) / 1000,
-        request_timeout=number(config, "local_request_timeout_ms", 15_000) / 1000,
+        request_timeout=number(config, "local_request_timeout_ms", timeout) / 1000,
         max_connections=int(number(config, "max_inbound_connections", 0)),
         idle_timeout=None if idle < 0 else idle / 1000,
         rate_limits=service.rate_limits.instance_level,

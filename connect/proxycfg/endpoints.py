@@ -21,6 +21,8 @@ from .watches import TERMINATING, Reader
 
 VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
 """The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
+MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
+"""How the IDs of the checks of maintenance mode begin."""
 
 
 class Conversion(msgspec.Struct, frozen=True):
@@ -86,6 +88,18 @@ class DirectConversion(Conversion, frozen=True):
         if proxy and proxy.transparent_proxy and proxy.transparent_proxy.dialed_directly:
             return super().__call__(msgspec.structs.replace(instance, checks=None))
         return None
+
+
+class CriticalConversion(Conversion, frozen=True):
+    """Converts an instance whatever its health, unless an operator has put it into maintenance."""
+
+    @override
+    def __call__(self, instance: api.ServiceEntry) -> Endpoint | None:
+        """The endpoint of ``instance``."""
+        if any(each.check_id.startswith(MAINTENANCE) for each in instance.checks or ()):
+            return None
+        found = super().__call__(msgspec.structs.replace(instance, checks=None))
+        return found and msgspec.structs.replace(found, is_critical=True)
 
 
 def virtual_addresses(instance: api.ServiceEntry) -> tuple[str, ...]:

@@ -47,7 +47,7 @@ class LostTargets:
     def follow(self, upstreams: Iterable[Upstream], *, now: float) -> bool:
         """Take the newest ``upstreams``; return whether one has lost a target."""
         former, self._upstreams, self._routed, has_lost = self._upstreams, {}, {}, False
-        for each in upstreams:
+        for each in (it for it in upstreams if not it.part):
             key = (each.name, each.datacenter)
             if each.chain is not None:
                 self._upstreams[key] = (each, each.chain)

@@ -6,25 +6,39 @@ of two hosts have the same addresses.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
+from lictor.connect.ca.spiffe import ServiceIdentity
+
 from .agent_api import AgentFailure
-from .snapshot import Address, Cluster, Upstream
+from .snapshot import TCP, Address, Cluster, Ejection, Endpoint, Neighbor, Upstream
 
 NEIGHBORS: Final = "lictor_neighbors_json"
-"""The key in a registration's ``Config``. The built-in proxy spares the catalog these writes."""
+INBOUND_PORT: Final = "lictor_inbound_port"
+OWN_ADDRESSES: Final = "lictor_container_addresses"
+"""The keys in the ``Config`` of a container's sidecar. The built-in proxy gets its neighbors
+directly, which spares the catalog those writes."""
+
+PATIENT_TIMEOUT: Final = 20.0
+"""Seconds to connect to a container that no other can replace: its sidecar may be starting."""
 
 
 class Neighbors(Struct, frozen=True):
     """What one proxy can reach in its own networks."""
 
     services: dict[str, tuple[Address, ...]] = field(default_factory=dict)
-    """Each is an upstream even if intentions deny it, so that a denied call is seen."""
+    """The addresses with a declared port, also of containers that are gone.
+
+    Each service is an upstream even if intentions deny it, so that a denied call is seen.
+    """
     sidecars: dict[str, Address] = field(default_factory=dict)
     """By proxy ID."""
+    containers: dict[str, tuple[Neighbor, ...]] = field(default_factory=dict)
+    """The running containers, by service. A sidecar of 0.5.0 gives none."""
 
     @classmethod
     def parse(cls, text: str) -> Neighbors:
@@ -34,13 +48,32 @@ class Neighbors(Struct, frozen=True):
         except ValueError as error:
             raise AgentFailure(f"{NEIGHBORS} is invalid: {error}") from error
 
-    def applied(self, upstream: Upstream) -> Upstream:
-        """``upstream`` with these addresses."""
+    def applied(self, upstream: Upstream, own: ServiceIdentity, own_id: str) -> Iterator[Upstream]:
+        """``upstream`` with these addresses, and its parts. The other arguments name the caller."""
         if not self.services:
-            return upstream
+            yield upstream
+            return
         clusters = {name: self._near(each) for name, each in upstream.clusters.items()}
-        addresses = self.services.get(upstream.name, ())
-        return replace(upstream, neighbor_addresses=addresses, clusters=clusters)
+        upstream = replace(upstream, clusters=clusters)
+        containers = self.containers.get(upstream.name, ()) if clusters else ()
+        identity = ServiceIdentity(own.trust_domain, own.datacenter, upstream.name).uri
+        parts = [
+            _part_for(each, upstream, is_alone=len(containers) == 1)
+            for each in containers
+            if each.port and not each.is_balanced
+        ]
+        taken = {at for each in parts for at in each.neighbor_addresses}
+        addresses = tuple(at for at in self.services.get(upstream.name, ()) if at not in taken)
+        yield replace(
+            upstream,
+            neighbor_addresses=addresses,
+            containers=containers,
+            identity=identity if containers else "",
+        )
+        yield from parts
+        others = [each for each in containers if each.proxy_id != own_id]
+        for port in sorted({port for each in others for port in each.other_ports}):
+            yield _part_at(port, others, upstream, identity)
 
     def _near(self, cluster: Cluster) -> Cluster:
         endpoints = (
@@ -50,3 +83,63 @@ class Neighbors(Struct, frozen=True):
             for each in cluster.endpoints
         )
         return replace(cluster, endpoints=tuple(sorted(endpoints, key=lambda each: each.key)))
+
+
+def is_routed(upstream: Upstream) -> bool:
+    """Whether config entries choose among the instances. Timeouts alone do not."""
+    if (chain := upstream.chain) is None:
+        return False
+    node, (target, *others) = chain.nodes[chain.start_node], chain.targets.values()
+    is_whole = (target.service, target.service_subset, target.datacenter) == (
+        chain.service_name,
+        "",
+        chain.datacenter,
+    )
+    return bool(others or node.resolver is None or node.load_balancer or not is_whole)
+
+
+def _part_for(container: Neighbor, whole: Upstream, *, is_alone: bool) -> Upstream:
+    """The calls to the declared port of ``container``. Only routes and health lead elsewhere."""
+    addresses = tuple(Address(host=host, port=container.port) for host in container.hosts)
+    part = replace(_as_part(whole, container.hosts[0]), neighbor_addresses=addresses)
+    if is_routed(whole):
+        return part
+    ((name, cluster),) = whole.clusters.items()
+    endpoints = tuple(
+        replace(each, priority=0 if each.service_id == container.proxy_id else 1 + each.priority)
+        for each in cluster.endpoints
+        if each.service_id == container.proxy_id or not each.is_critical
+    )
+    timeout = cluster.connect_timeout
+    if is_alone and whole.chain and whole.chain.is_default:
+        timeout = max(timeout, PATIENT_TIMEOUT)
+    cluster = replace(cluster, endpoints=endpoints, connect_timeout=timeout)
+    return replace(part, clusters={name: cluster}, ejection=Ejection(max_failures=0))
+
+
+def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: str) -> Upstream:
+    """The calls to an exposed ``port`` of the virtual address, which are balanced as plain TCP."""
+    listed = [each for cluster in whole.clusters.values() for each in cluster.endpoints]
+    healthy = {each.service_id for each in listed if not each.is_critical}
+    serving = [each for each in containers if port in each.other_ports]
+    endpoints = tuple(
+        Endpoint(host=each.hosts[0], port=port, identity=identity, service_id=each.proxy_id)
+        for each in [each for each in serving if each.proxy_id in healthy] or serving
+    )
+    sni = whole.clusters[whole.order[0]].sni
+    cluster = Cluster(name=whole.name, sni=sni, endpoints=endpoints, identity=identity)
+    return replace(
+        _as_part(whole, f"port-{port}"),
+        protocol=TCP,
+        chain=None,
+        clusters={cluster.name: cluster},
+        order=(cluster.name,),
+        neighbor_addresses=tuple(Address(host=it, port=port) for it in whole.virtual_addresses),
+    )
+
+
+def _as_part(whole: Upstream, part: str) -> Upstream:
+    bind = Address(host="", port=0)
+    return replace(
+        whole, part=part, bind=bind, implicit=True, virtual_addresses=(), dialed_directly=()
+    )

@@ -166,6 +166,8 @@ class Endpoint(Part, frozen=True):
     """
     sni: str = ""
     """For a terminating or mesh gateway: the name by which it routes."""
+    is_critical: bool = False
+    """Whether it is a neighbor that is used only because no instance is healthy."""
 
     @property
     def key(self) -> tuple[str, int, str]:
@@ -208,6 +210,30 @@ class Ejection(Part, frozen=True):
     max_percent: int = 10
 
 
+class Neighbor(Part, frozen=True):
+    """A running container that shares a network with the proxy's own."""
+
+    proxy_id: str
+    hosts: tuple[str, ...]
+    """Its addresses in those networks, IPv4 first."""
+    port: int = 0
+    """The declared port; 0 if it has none."""
+    is_balanced: bool = False
+    """Whether calls to the declared port are always spread over the service."""
+    other_ports: tuple[int, ...] = ()
+    """The further ports that it exposes to the mesh. Those that it does not expose work too."""
+    public: tuple[int, ...] = ()
+    """The ports that take plain TCP, so that a call to one passes through."""
+
+
+class OwnContainer(Part, frozen=True):
+    """The container that a sidecar serves with all its ports."""
+
+    inbound: Address | None = None
+    """The listener to which the kernel redirects the mesh's calls to all but the declared port."""
+    addresses: tuple[str, ...] = ()
+
+
 class Upstream(Part, frozen=True):
     """A service that the application calls through a local listener."""
 
@@ -237,6 +263,14 @@ class Upstream(Part, frozen=True):
     """For a transparent proxy: the IP addresses that mean this upstream, at any port."""
     neighbor_addresses: tuple[Address, ...] = ()
     """For a transparent proxy: the addresses and ports of containers that mean this upstream."""
+    part: str = ""
+    """Set if this serves only ``neighbor_addresses``, after the whole upstream of that name."""
+    containers: tuple[Neighbor, ...] = ()
+    """For a transparent proxy: a call to another port of these goes there, with mutual TLS."""
+    identity: str = ""
+    """The SPIFFE ID that the ``containers`` must present."""
+    has_default_timeout: bool = True
+    """Whether a request times out although no config entry says so. A container's does not."""
     dialed_directly: tuple[Endpoint, ...] = ()
     """For a transparent proxy: the instances that may be dialed by their own IP address."""
     external: Address | None = None
@@ -348,6 +382,7 @@ class Snapshot(Part, frozen=True):
     tracing: Tracing | None = None
     connection_epoch: int = 0
     """When it changes, all mesh connections close: the operator has asked for that."""
+    container: OwnContainer | None = None
 
     def retires_root_of(self, before: Snapshot) -> bool:
         """Whether it lacks a root that ``before`` has."""

@@ -10,9 +10,9 @@ from lictor.connect import records
 
 from . import agent_responses as api
 from .agent_api import AgentFailure
-from .neighbors import NEIGHBORS, Neighbors
+from .neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
 from .settings import number, text
-from .snapshot import Address, Locality
+from .snapshot import Address, Locality, OwnContainer
 
 LOOPBACK: Final = "127.0.0.1"
 ANY_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - the default of Consul's proxies: others dial it
@@ -46,6 +46,7 @@ class ProxySpec:
     settings: api.ProxySettings = field(default_factory=api.ProxySettings)
     locality: Locality = field(default_factory=Locality)
     neighbors: Neighbors | None = None
+    container: OwnContainer | None = None
 
 
 def spec_of(registration: api.AgentService) -> ProxySpec:
@@ -84,7 +85,14 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
         settings=proxy,
         locality=locality_of(registration.locality or registration.node_locality),
         neighbors=Neighbors.parse(text(config, NEIGHBORS, "")) if NEIGHBORS in config else None,
+        container=_container(config) if OWN_ADDRESSES in config else None,
     )
+
+
+def _container(config: Mapping[str, Any]) -> OwnContainer:
+    port = int(number(config, INBOUND_PORT, 0))
+    inbound = Address(host=ANY_ADDRESS, port=port, dual_stack=True) if 0 < port < 65536 else None
+    return OwnContainer(inbound=inbound, addresses=tuple(text(config, OWN_ADDRESSES, "").split()))
 
 
 def locality_of(given: records.Locality | None) -> Locality:

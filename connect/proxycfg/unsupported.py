@@ -34,7 +34,7 @@ def restricted(snapshot: Snapshot, plane: DataPlane) -> tuple[Snapshot, tuple[st
         snapshot = replace(snapshot, policy=replace(snapshot.policy, closed=closed))
     if any(use.outbound for use in guards):
         empty = (
-            replace(each, clusters={}, order=(), chain=None, dialed_directly=())
+            replace(each, clusters={}, order=(), chain=None, dialed_directly=(), containers=())
             for each in snapshot.upstreams
         )
         transparent = replace(snapshot.mesh.transparent_proxy, mesh_destinations_only=True)

@@ -13,7 +13,7 @@ from lictor.connect.discovery.chain import Chain, Node, Target, heaviest
 
 from . import cookies, external, mesh_gateways
 from .agent_responses import CARoots
-from .endpoints import Conversion, DirectConversion, virtual_addresses
+from .endpoints import Conversion, CriticalConversion, DirectConversion, virtual_addresses
 from .reachability import blocked_targets
 from .settings import block, number, seconds, text
 from .snapshot import HTTP, RANDOM, ROUND_ROBIN, TCP, Cluster, Ejection, Locality, Upstream
@@ -159,6 +159,8 @@ def _chain_upstream(
             mesh_gateway=mode,
             bypasses_gateway=bool(mode) and gateways is None,
         )
+    if responses.neighbors.containers:
+        _add_critical_neighbors(chain, clusters, responses, caller)
     for name in blocked_targets(chain, clusters, responses):
         clusters[name] = msgspec.structs.replace(clusters[name], endpoints=())
     end = _default_resolver(chain)
@@ -175,6 +177,21 @@ def _chain_upstream(
         order=end.resolver.targets,
         chain=cookies.left_to_gateways(chain, clusters, responses),
     )
+
+
+def _add_critical_neighbors(
+    chain: Chain, clusters: dict[str, Cluster], responses: AgentResponses, caller: Caller
+) -> None:
+    """Health chooses among containers and failover targets, but never cuts off all of them."""
+    questions, sidecars = responses.targets(chain), responses.neighbors.sidecars
+    for node in chain.nodes.values():
+        if node.resolver and not any(clusters[it].endpoints for it in node.resolver.targets):
+            name = node.resolver.target
+            target = chain.targets[name]
+            convert = CriticalConversion(caller.trust_domain, target.datacenter, target.service)
+            found = convert.watched(responses.reader, questions[name])
+            endpoints = tuple(each for each in found if each.service_id in sidecars)
+            clusters[name] = msgspec.structs.replace(clusters[name], endpoints=endpoints)
 
 
 def _default_resolver(chain: Chain) -> Node:

@@ -12,7 +12,6 @@ from support.fake_docker import container
 from lictor.client.errors import BadConnectionSettings
 from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.intentions.gaps import ALL, Gap
-from lictor.connect.proxy.policy.transparent import Destination, Destinations
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.container.instance import application_host, neighbors_of
@@ -85,6 +84,9 @@ def test_the_port_is_the_only_exposed_one(labels, ports, port, public, problems)
         *({"public": it} for it in ("", "80; accept", "0")),
         *({key: "x y"} for key in ("image", "service", "port", "ignore", "check")),
         {"port": "53/udp"},
+        {"closed": "80"},
+        {"closed": "all"},
+        {"balance": "maybe"},
         {"90.service": "other"},
         {"check": "https:/"},
     ],
@@ -174,16 +176,41 @@ def test_a_caller_uses_the_network_that_it_shares():
     found = desired(web, db)
     neighbors = neighbors_of(found.settings[web.id], found.table)
     assert Neighbors.parse(msgspec.json.encode(neighbors).decode()) == neighbors
-    listed = Endpoint(
-        host="192.0.2.1", port=1, identity="", service_id=found.settings[db.id].proxy_id
-    )
-    clusters = {"db": Cluster(name="db", sni="", endpoints=(listed,))}
-    upstream = Upstream(name="db", bind=Address(host="", port=0), clusters=clusters, order=("db",))
-    upstream = neighbors.applied(upstream)
-    assert [(it.host, it.port) for it in upstream.endpoints] == [("10.0.98.2", 21000)]
-    destinations = Destinations({"db": upstream}, mesh_only=False)
-    for host, port, name in (("10.0.98.2", 80, "db"), ("10.0.98.2", 81, ""), ("10.0.97.2", 80, "")):
-        assert destinations.of(Address(host=host, port=port)) == Destination(name)
+    (container,) = neighbors.containers["db"]
+    assert (container.hosts, container.port) == (("10.0.98.2",), 80)
+    assert neighbors.sidecars[container.proxy_id] == Address(host="10.0.98.2", port=21000)
+
+
+@pytest.mark.parametrize(
+    ("labels", "ports", "declared", "others"),
+    [
+        ({}, [80], 80, ()),
+        ({}, [], 0, ()),
+        ({}, [80, 81, 82], 0, (80, 81, 82)),
+        ({"port": "81"}, [80, 81, 82], 81, (80, 82)),
+        ({"closed": "80", "public": "81"}, [80, 81, 82], 0, (82,)),
+        ({"port": "none"}, [80, 81], 0, ()),
+    ],
+)
+def test_callers_learn_the_declared_port_and_the_others(labels, ports, declared, others):
+    found = desired(app("db-1", TCP | labels, ports=dict.fromkeys(ports, 0)))
+    (member,) = found.table.members
+    assert (member.port, member.other_ports, found.problems) == (declared, others, [])
+
+
+@pytest.mark.parametrize(
+    ("on", "labels", "for_host"),
+    [
+        (["127.0.0.1", "::1"], {}, (80,)),
+        (["127.0.0.1", "0.0.0.0"], {}, ()),
+        (["10.0.0.1"], {}, ()),
+        (["127.0.0.1"], {"port": "none"}, ()),
+    ],
+)
+def test_only_a_port_that_is_published_on_loopback_alone_admits_the_host(on, labels, for_host):
+    found = desired(app("db-1", TCP | labels, ports={80: 8080}, on=on))
+    assert [it.for_host for it in found.settings.values()] == [for_host]
+    assert len(found.problems) == (not for_host)
 
 
 @pytest.mark.parametrize(

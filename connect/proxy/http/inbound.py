@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -49,11 +51,29 @@ class Application:
         self.timeouts = DEFAULT_TIMEOUTS
         self.pool = Pool(
             io=state.io,
-            dial=self._dial,
+            dial=partial(self._dial, ""),
             balancer=LoadBalancer(state.io.rng),
             detector=OutlierDetector(max_failures=0),  # it is the only endpoint
             limits=CircuitBreaker(),
         )
+        self._pools: WeakValueDictionary[str, Pool] = WeakValueDictionary()
+        """By source address. Each lasts while a caller or an idle connection uses it."""
+
+    def pool_from(self, source: str) -> Pool:
+        """The pool whose connections come from the address ``source``, if that is not empty."""
+        if not source:
+            return self.pool
+        if (found := self._pools.get(source)) is None:
+            own = self.pool
+            dial = partial(self._dial, source)
+            found = Pool(own.io, dial, own.balancer, own.detector, own.limits, own.connect_timeout)
+            self._pools[source] = found
+        return found
+
+    def close(self) -> None:
+        """Close the idle connections, and the others as their requests end."""
+        for each in (self.pool, *self._pools.values()):
+            each.close()
 
     def refresh(self) -> None:
         """Apply the application's current address, timeouts and rate limits."""
@@ -66,8 +86,9 @@ class Application:
             key: Key = (public.app.host, public.app.port, public.app.path)
             self.pool.balancer.update([Candidate(key)])
             self.pool.detector.update([key])
-            self.pool.connect_timeout = public.connect_timeout
-            self.pool.refresh()
+            for each in (self.pool, *self._pools.values()):
+                each.connect_timeout = public.connect_timeout
+                each.refresh()
             idle = NO_TIMEOUT if public.idle_timeout == 0 else public.idle_timeout
             self.timeouts = Timeouts(public.request_timeout or NO_TIMEOUT, idle=idle)
             if public.rate_limits != self.limiter.limits:
@@ -79,9 +100,13 @@ class Application:
             return Refused(429, OVER_LIMIT, "rate_limited", why, ((RATE_LIMITED, "true"),))
         return None
 
-    def _dial(self, key: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
+    def _dial(
+        self, source: str, key: Key, ready: Callable[[Stream], None], failed: Failed
+    ) -> Attempt:
         host, port, path = key
-        return PlainDialer(self._state.io, Address(host=host, port=port, path=path), ready, failed)
+        address = Address(host=host, port=port, path=path)
+        source = "" if ":" in host or host.startswith("127.") else source  # it has moved there
+        return PlainDialer(self._state.io, address, ready, failed, source)
 
 
 def _rejected(rejection: Rejection) -> Refused:
@@ -104,6 +129,8 @@ class InboundRequests:
         self._state = state
         self.tracer = state.tracer
         self._application = application
+        source = state.source_for(stream.socket, state.public.app) if state.public else ""
+        self._pool = application.pool_from(source)
         self._source = identity.service
         self._uri = identity.uri
         certificate = stream.tls.getpeercert(binary_form=True) or b""
@@ -166,7 +193,7 @@ class InboundRequests:
             out = msgspec.structs.replace(out, headers=tokens.forwarded(out.headers))
         self._request = request
         return Route(
-            self._application.pool,
+            self._pool,
             self._application.budget,
             out,
             admission.reason,

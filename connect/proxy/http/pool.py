@@ -132,7 +132,7 @@ class _Idle:
         self._pool.drop(self._link)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class Pool:
     """One worker's connections to one upstream, or to the application."""
 

@@ -148,13 +148,13 @@ class Action:
 class _Route:
     """A route and the actions of its legs."""
 
-    def __init__(self, chain: Chain, route: ChainRoute, label: str) -> None:
+    def __init__(self, chain: Chain, route: ChainRoute, label: str, timeout: float) -> None:
         given = route.definition.match
         self.match = Match(given.http) if given and given.http else None
         legs = chain.nodes[route.next_node].splits or (
             ChainSplit(weight=100, next_node=route.next_node),
         )
-        self.actions = [_action(chain, route, leg, self.match, label) for leg in legs]
+        self.actions = [_action(chain, route, leg, self.match, label, timeout) for leg in legs]
         self.weights = list(accumulate(max(leg.weight, 0) for leg in legs))
         self.split_hash = split_hash(chain, chain.nodes[route.next_node])
 
@@ -168,7 +168,10 @@ class RouteTable:
             only = ChainRoute(definition=Route(), next_node=chain.start_node)
             routes = chain.nodes[chain.start_node].routes or (only,)
             labels = router_labels(route.definition for route in routes)
-            self._routes = [_Route(chain, *each) for each in zip(routes, labels, strict=True)]
+            timeout = REQUEST_TIMEOUT if upstream.has_default_timeout else NO_TIMEOUT
+            self._routes = [
+                _Route(chain, *each, timeout) for each in zip(routes, labels, strict=True)
+            ]
 
     def attach(self, budgets: RouteBudgets) -> None:
         """Give each action that has a retry budget its state."""
@@ -200,7 +203,12 @@ _NO_CHAIN: Final = Action("")
 
 
 def _action(
-    chain: Chain, route: ChainRoute, leg: ChainSplit, match: Match | None, label: str
+    chain: Chain,
+    route: ChainRoute,
+    leg: ChainSplit,
+    match: Match | None,
+    label: str,
+    timeout: float,
 ) -> Action:
     destination = route.definition.destination or RouteDestination()
     split = leg.definition or Split(weight=0)
@@ -217,7 +225,7 @@ def _action(
         request_headers=edits_of(split.request_headers, destination.request_headers),
         response_headers=edits_of(split.response_headers, destination.response_headers),
         timeouts=Timeouts(
-            response=request or REQUEST_TIMEOUT,
+            response=request or timeout,
             spans_retries=request is not None or retry is not None,
             spans_body=request is not None,
             idle=_seconds(destination.idle_timeout),

@@ -246,13 +246,15 @@ class EpollIO:
         accepted.settimeout(0.0)
         return accepted
 
-    def connect(self, address: Address) -> tuple[Socket, bool]:
+    def connect(self, address: Address, source: str = "") -> tuple[Socket, bool]:
         """Start connecting; also return whether it has already completed."""
         if address.path:
             return sockets.connect(address.path)
         if not 0 <= address.port <= MAX_PORT:  # a registration may have any number
             raise OSError(errno.EADDRNOTAVAIL, f"invalid port {address.port}")
-        return sockets.connect((self._names.address_of(address.host, self.now), address.port))
+        return sockets.connect(
+            (self._names.address_of(address.host, self.now), address.port), source
+        )
 
     def peer(self, one: Socket) -> Address:
         """The peer's address; its host is empty for a Unix socket, or if the peer is gone."""

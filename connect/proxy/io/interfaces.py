@@ -151,8 +151,10 @@ class WorkerIO(Private, Protocol):
             OSError: one is waiting, but too many files are open.
         """
 
-    def connect(self, address: Address) -> tuple[Socket, bool]:
+    def connect(self, address: Address, source: str = "") -> tuple[Socket, bool]:
         """Start connecting; also return whether it is done. If not, WRITE signals the result.
+
+        ``source`` is the local IP address, if the kernel is not to choose it.
 
         Raises:
             OSError: the attempt failed immediately.

@@ -29,6 +29,8 @@ hosts the kernel's choice is better.
 """
 NO_PACING: Final = b"reno"
 """Congestion control on loopback. BBR, the default on some systems, sets a pacing timer."""
+IP_BIND_ADDRESS_NO_PORT: Final = 24
+"""Leaves the choice of the port to ``connect``, which can share one. Source: Linux, ``in.h``."""
 SO_ORIGINAL_DST: Final = 80
 """Source: Linux, ``netfilter_ipv4.h``; IPv6 has the same number."""
 
@@ -93,12 +95,15 @@ def bound(address: Address, *, shared: bool) -> Iterator[socket.socket]:
         yield one
 
 
-def connect(target: tuple[str, int] | str) -> tuple[socket.socket, bool]:
+def connect(target: tuple[str, int] | str, source: str = "") -> tuple[socket.socket, bool]:
     """Start connecting to an IP address or a Unix socket; also return whether that is done."""
     family = socket.AF_UNIX if isinstance(target, str) else _family(target[0])
     with _closed_on_error(socket.socket(family, socket.SOCK_STREAM)) as one:
         if not isinstance(target, str):
             _tune(one, target[0])
+        if source:
+            one.setsockopt(socket.SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+            one.bind((source, 0))
         outcome = one.connect_ex(target)
         if outcome not in {0, errno.EINPROGRESS}:
             raise OSError(outcome, os.strerror(outcome))

@@ -9,9 +9,20 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
-from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, TCP, Address, Cluster, Endpoint, Upstream
+from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
+from lictor.connect.proxycfg.snapshot import (
+    HTTP,
+    HTTP2,
+    TCP,
+    Address,
+    Cluster,
+    Endpoint,
+    Neighbor,
+    Upstream,
+)
 
 VIRTUAL_NETWORK: Final = IPv4Network("240.0.0.0/4")
+NOT_REDIRECTED: Final = "the connection was not redirected to this port"
 
 
 class Destination(NamedTuple):
@@ -20,6 +31,8 @@ class Destination(NamedTuple):
     upstream: str = ""
     instance: Endpoint | None = None
     refusal: str = ""
+    is_other_port: bool = False
+    """Whether ``instance`` is a container at a port other than the declared one."""
 
 
 class Requested(NamedTuple):
@@ -41,10 +54,14 @@ class Destinations:
         }
         self._direct: dict[str, set[Destination]] = {}
         self._by_address: dict[Address, str] = {}
+        self._containers: dict[str, tuple[str, Neighbor, str]] = {}
+        """The upstream, the container and its identity, by address."""
         self._named: dict[int, dict[Requested, str]] = {}
         """The external destinations with a host name, by port."""
         for name, upstream in upstreams.items():
             self._by_address |= dict.fromkeys(upstream.neighbor_addresses, name)
+            for one in upstream.containers:
+                self._containers |= dict.fromkeys(one.hosts, (name, one, upstream.identity))
             for each in upstream.dialed_directly:
                 self._direct.setdefault(canonical_host(each.host), set()).add(
                     Destination(name, each)
@@ -65,13 +82,11 @@ class Destinations:
         Returns ``None`` if that depends on ``requested``, and it is not given.
         """
         if original is None:
-            return Destination(refusal="the connection was not redirected to this port")
+            return Destination(refusal=NOT_REDIRECTED)
         if name := self._by_address.get(original) or self._virtual.get(original.host):
             return Destination(name)
-        if instances := self._direct.get(original.host):
-            if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'
-                return Destination(refusal=f"several instances have the address {original.host}")
-            return next(iter(instances))
+        if instance := self._instance_at(original):
+            return instance
         if ip_address(original.host) in VIRTUAL_NETWORK:
             return Destination(refusal=f"no upstream has the virtual address {original.host}")
         if named := self._named.get(original.port):
@@ -83,10 +98,22 @@ class Destinations:
             return Destination(refusal=f"{original} is outside the mesh (MeshDestinationsOnly)")
         return Destination()
 
+    def _instance_at(self, original: Address) -> Destination | None:
+        if original.host in self._containers:
+            name, container, identity = self._containers[original.host]
+            if original.port not in container.public:
+                at = Endpoint(host=original.host, port=original.port, identity=identity)
+                return Destination(name, at, is_other_port=True)
+        instances = self._direct.get(original.host, ())
+        if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'
+            return Destination(refusal=f"several instances have the address {original.host}")
+        return next(iter(instances), None)
+
 
 def only(upstream: Upstream, instance: Endpoint) -> Upstream:
     """``upstream`` reduced to ``instance``: no routing, balancing or failover applies."""
     timeout = next((each.connect_timeout for each in upstream.clusters.values()), 5.0)
+    timeout = PATIENT_TIMEOUT if upstream.containers else timeout
     cluster = Cluster(name=upstream.name, sni="", endpoints=(instance,), connect_timeout=timeout)
     return replace(
         upstream, protocol=TCP, chain=None, clusters={cluster.name: cluster}, order=(cluster.name,)

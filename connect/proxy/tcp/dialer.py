@@ -33,9 +33,11 @@ class PlainDialer:
         address: Address,
         ready: Callable[[PlainStream], None],
         failed: Failed,
+        source: str = "",
     ) -> None:
         self._io = io
         self._address = address
+        self._source = source
         self._ready = ready
         self._failed = failed
         self._socket: Socket | None = None
@@ -48,7 +50,7 @@ class PlainDialer:
     def start(self) -> None:
         """Start connecting."""
         try:
-            self._socket, _ = self._io.connect(self._address)
+            self._socket, _ = self._io.connect(self._address, self._source)
         except OSError as error:
             self._failed(error_text(error), error.errno in EXHAUSTED)
             return

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from lictor.connect.firewall.sources import stand_in
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
@@ -31,7 +32,16 @@ from lictor.connect.proxy.stats import (
 )
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxy.tracing import Tracer
-from lictor.connect.proxycfg.snapshot import HTTP, PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.proxycfg.snapshot import (
+    HTTP,
+    PERMISSIVE,
+    TCP,
+    Address,
+    Bounds,
+    Policy,
+    Public,
+    Snapshot,
+)
 from lictor.connect.traffic.first_bytes import SILENT as SILENT_CALLER
 from lictor.connect.traffic.first_bytes import observe
 from lictor.connect.traffic.paths import PathCounters
@@ -167,6 +177,13 @@ class WorkerState:
         """The number of connections."""
         return len(self.inbound) + len(self.outbound)
 
+    def source_for(self, accepted: Socket, application: Address) -> str:
+        """The address from which to dial ``application``, so that it sees the caller's; or none."""
+        container = self.snapshot.container if self.snapshot else None
+        if container is None or application.host not in container.addresses:
+            return ""
+        return stand_in(self.io.peer(accepted).host, application.host, container.addresses)
+
     def knows(self, one: object) -> bool:
         """Whether ``one`` is an open connection."""
         return one in self.inbound or one in self.outbound
@@ -224,6 +241,8 @@ class ConnectionStats:
         self.admission: Admission | None = None
         self.carries_requests = False
         """Whether it is served as HTTP, so that a tap shows its requests in its place."""
+        self.is_other_port = False
+        """Whether it is for a container's port other than the declared one, of any protocol."""
         logged = state.snapshot is not None and state.snapshot.access_log
         self._client = str(state.io.peer(accepted)) if logged and accepted is not None else ""
         self.attempts = 0
@@ -239,7 +258,7 @@ class ConnectionStats:
         if (relay := self.relay) is not None:
             self._count_relayed(relay.received, relay.sent)
             is_lasting = self._state.io.now >= self._began + MIN_OPEN
-            observed = relay.observed if is_lasting else ""
+            observed = relay.observed if is_lasting and not self.is_other_port else ""
             gauges.count(OBSERVED_OPEN, self.direction, self.peer, TCP, observed)
 
     def _count_relayed(self, upward: int, downward: int) -> None:
@@ -273,7 +292,8 @@ class ConnectionStats:
         relay, self.relay = self.relay, None
         if relay is not None:
             self._count_relayed(received, sent)
-            tally.cell(OBSERVED, self.direction, self.peer, TCP, relay.observed).value += 1
+            observed = "" if self.is_other_port else relay.observed
+            tally.cell(OBSERVED, self.direction, self.peer, TCP, observed).value += 1
         if self._open:
             tally.cell(OPEN, self.direction, self.peer).value -= 1
             tally.count(BYTES, self.direction, self.peer, "received", by=received)

@@ -21,6 +21,7 @@ from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
 from lictor.connect.proxy.tls.client_hello import HANDSHAKE
 from lictor.connect.proxy.tls.contexts import BadPeer, error_text, failed, identity_of
+from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
 from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, Address
 
 from .plaintext import Plaintext, Refusal
@@ -43,14 +44,27 @@ def permissive(state: WorkerState, accepted: Socket, application: Application) -
 
 
 class Inbound:
-    """One inbound connection, from accept to close."""
+    """One inbound connection, from accept to close.
 
-    def __init__(self, state: WorkerState, accepted: Socket, application: Application) -> None:
+    One for the ``other_port`` of a container is always plain TCP with mutual TLS, whatever the
+    service declares. So an intention with HTTP permissions denies it.
+    """
+
+    def __init__(
+        self,
+        state: WorkerState,
+        accepted: Socket,
+        application: Application,
+        *,
+        other_port: Address | None = None,
+    ) -> None:
         assert state.contexts is not None, "listeners start only with a leaf"
         self._state = state
         self._io = state.io
         self._account = ConnectionStats(state, DIRECTION, UNKNOWN, accepted)
         self._account.source = ""
+        self._other_port = other_port
+        self._account.is_other_port = other_port is not None
         self._stream = SecureStream(accepted, state.contexts.server, server_side=True)
         self._app: Socket | None = None
         self._application = application
@@ -118,12 +132,13 @@ class Inbound:
 
     def _handshake(self, _: int) -> None:
         try:
-            if self._stream.silent and self._state.permissive and self._is_plaintext():
-                self._hand_over()
-                return
-            if self._application.probe.is_down and self._is_starting():
-                self._await_probe()
-                return
+            if self._other_port is None:
+                if self._stream.silent and self._state.permissive and self._is_plaintext():
+                    self._hand_over()
+                    return
+                if self._application.probe.is_down and self._is_starting():
+                    self._await_probe()
+                    return
             done = self._stream.handshake()
         except OSError as error:
             if self._stream.silent:
@@ -202,7 +217,7 @@ class Inbound:
         source = self._identity.service
         self._account.peer = self._account.source = source
         public = state.public
-        if public is not None and public.protocol == HTTP:
+        if public is not None and public.protocol == HTTP and self._other_port is None:
             self._listen(self._identity)
             return
         admission = state.rbac.admit(source)
@@ -219,7 +234,9 @@ class Inbound:
         layer = str(admission.layer)
         self._state.tally.count(DENIALS, self._account.peer, admission.rule, layer)
         reason, public = admission.reason, self._state.public
-        if admission.layer == 7 and public is not None and public.protocol in HTTP2:
+        if self._other_port is not None:
+            self._account.endpoint = str(self._other_port)
+        elif admission.layer == 7 and public is not None and public.protocol in HTTP2:
             reason += f"; only Envoy authorizes {public.protocol} requests"
         self.abort(reason, "denied")
 
@@ -248,15 +265,20 @@ class Inbound:
 
     def _dial(self) -> None:
         public = self._state.public
-        if public is None:
+        if self._other_port is not None:
+            app, timeout = self._other_port, PATIENT_TIMEOUT
+        elif public is not None:
+            app, timeout = public.app, public.connect_timeout
+        else:
             self.abort("the service is not served here any more", "no_endpoint")
             return
         if self._is_over_limit():
             return
-        self._account.endpoint = str(public.app)
+        self._account.endpoint = str(app)
         self._account.attempts = 1
         try:
-            self._app, connected = self._io.connect(public.app)
+            source = self._state.source_for(self._stream.socket, app)
+            self._app, connected = self._io.connect(app, source)
         except OSError as error:
             self._on_dial_failed(error)
             return
@@ -267,7 +289,7 @@ class Inbound:
         self._io.hand_over(self._stream.socket, self._on_early_close)
         self._io.change(self._stream.socket, 0)
         self._io.watch(self._app, self._dialled, WRITE)
-        self._timer = self._io.at(self._io.now + public.connect_timeout, self._on_connect_timeout)
+        self._timer = self._io.at(self._io.now + timeout, self._on_connect_timeout)
 
     def _is_over_limit(self) -> bool:
         """Whether the service's connection limit is exceeded; if so, close this connection."""
@@ -287,7 +309,8 @@ class Inbound:
         self._start_relay(WRITE)
 
     def _on_dial_failed(self, error: OSError) -> None:
-        self._application.probe.dial_failed(error)
+        if self._other_port is None:
+            self._application.probe.dial_failed(error)
         self.abort(f"the application: {error_text(error)}", "no_endpoint")
 
     def _on_early_close(self, _: int) -> None:

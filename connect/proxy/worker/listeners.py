@@ -23,6 +23,9 @@ from .faults import Faults
 from .socket_link import SocketLink
 
 PUBLIC: Final = "public"
+OTHER_PORTS: Final = "other ports"
+MESH: Final = (PUBLIC, OTHER_PORTS)
+"""The listeners for other sidecars."""
 ACCEPT_BATCH: Final = 64
 """Connections accepted per readiness event."""
 ACCEPT_PAUSE: Final = 0.1
@@ -267,7 +270,7 @@ class Listeners:
 
     def _undecided(self, listener: _Listener) -> int:
         """How many connections of ``listener`` are still being set up."""
-        if listener.name == PUBLIC:
+        if listener.name in MESH:
             return len(self._state.handshaking)
         return self._of_upstream(listener.name)
 
@@ -277,7 +280,7 @@ class Listeners:
         This defeats clients that only occupy slots, since legitimate ones need less time.
         """
         state, now = self._state, self._io.now
-        if listener.name == PUBLIC:
+        if listener.name in MESH:
             for one, since in tuple(state.handshaking.items()):
                 if one.silent and since + CLIENT_HELLO_TIMEOUT <= now:
                     del state.handshaking[one]

@@ -20,7 +20,7 @@ from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.key_misses import KeyMisses
 from lictor.connect.proxy.policy.rbac import RBACFilter
-from lictor.connect.proxy.policy.transparent import Destinations, Requested, only
+from lictor.connect.proxy.policy.transparent import NOT_REDIRECTED, Destinations, Requested, only
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS, SPANS
 from lictor.connect.proxy.tcp.worker_state import Connection, WorkerState
@@ -43,7 +43,7 @@ from .exposed import ExposedPaths
 from .faults import Faults
 from .inbound import Inbound, permissive
 from .inspector import Inspector
-from .listeners import BIND_RETRY_INTERVAL, PUBLIC, Accepted, Listeners, ListenerSpecs
+from .listeners import BIND_RETRY_INTERVAL, OTHER_PORTS, PUBLIC, Accepted, Listeners, ListenerSpecs
 from .outbound import Outbound
 from .parent_link import ParentLink
 from .plaintext import Plaintext, Refusal
@@ -198,11 +198,13 @@ class Worker:
                     desired[name] = (Address(host=host, port=port), self._accept_redirected)
         if snapshot.public is not None:
             desired[PUBLIC] = (snapshot.public.bind, self._accept_inbound)
+        if snapshot.container is not None and snapshot.container.inbound is not None:
+            desired[OTHER_PORTS] = (snapshot.container.inbound, self._accept_for_other_port)
         for name, (address, _) in tuple(desired.items()):
             if (why := snapshot.withheld.get(str(address))) is not None:
                 del desired[name]
                 self._unfollowed |= {name: f"listen {address}: {why}"} if why else {}
-        self._desired, self._inbound_listeners = desired, {PUBLIC, *exposed}
+        self._desired, self._inbound_listeners = desired, {PUBLIC, OTHER_PORTS, *exposed}
         self._listeners.hold(self._still_open())
 
     def _still_open(self) -> ListenerSpecs:
@@ -220,7 +222,9 @@ class Worker:
         upstreams: dict[str, EndpointSelector | Upstreams] = {}
         for upstream in snapshot.upstreams:
             name = _name(upstream)
-            if name == PUBLIC or name in upstreams:  # flags may name one twice, at two ports
+            if (
+                name in {PUBLIC, OTHER_PORTS} or name in upstreams
+            ):  # flags may name one twice, at two ports
                 name = f"{name}/{upstream.bind}"
             try:
                 upstreams[name] = self._upstream_state(name, upstream, renewed=renewed)
@@ -230,7 +234,8 @@ class Worker:
             served[name] = upstream
             if not upstream.implicit:
                 desired[name] = (upstream.bind, partial(self._accept_outbound, name))
-            self.state.tally.cell(ENDPOINTS, upstream.name).value = len(upstream.endpoints)
+            if not upstream.part:
+                self.state.tally.cell(ENDPOINTS, upstream.name).value = len(upstream.endpoints)
         for name, upstream_state in self._upstreams.items():
             if isinstance(upstream_state, Upstreams) and upstreams.get(name) is not upstream_state:
                 for step in upstream_state.leaving():
@@ -303,18 +308,24 @@ class Worker:
                 return permissive(state, accepted, self._application)
         return Inbound(state, accepted, self._application)
 
+    def _accept_for_other_port(self, accepted: Socket) -> Inbound | Plaintext:
+        """The kernel redirects only the calls to the container's own addresses and open ports."""
+        if (original := self._io.original_destination(accepted)) is None:
+            return Plaintext(self.state, accepted, Refusal(NOT_REDIRECTED), inbound=True)
+        return Inbound(self.state, accepted, self._application, other_port=original)
+
     def _accept_redirected(self, accepted: Socket, requested: Requested | None = None) -> Accepted:
         """Route a connection that iptables redirected to the outbound listener."""
         io, state = self._io, self.state
         original = io.original_destination(accepted)
         if (destination := self._destinations.of(original, requested)) is None:
             return Inspector(state, accepted, partial(self._accept_redirected, accepted))
-        name, instance, refusal = destination
+        name, instance, refusal, is_other_port = destination
         if instance is not None and not state.rbac.policy.is_revoked:
             upstream_state, upstream = self._upstreams[name], only(self._served[name], instance)
             limits = upstream_state.limits if isinstance(upstream_state, EndpointSelector) else None
             selector = EndpointSelector(lambda: io.now, io.rng, upstream, limits)
-            return Outbound(state, selector, accepted)
+            return Outbound(state, selector, accepted, is_other_port=is_other_port)
         if name:
             return self._accept_outbound(name, accepted)
         target = Refusal(refusal) if refusal or original is None else original
@@ -326,7 +337,9 @@ class Worker:
         upstream_state = self._upstreams[name]
         if isinstance(upstream_state, Upstreams):
             return OutboundRequests(upstream_state, accepted)
-        return Outbound(self.state, upstream_state, accepted)
+        upstream = upstream_state.upstream
+        is_other_port = bool(upstream.part) and upstream.chain is None
+        return Outbound(self.state, upstream_state, accepted, is_other_port=is_other_port)
 
     def _undecided(self, name: str) -> int:
         """How many connections to the upstream ``name`` have no endpoint yet."""
@@ -353,7 +366,7 @@ class Worker:
         self._listeners.hold(still_open)
         if self._drainer.phase is Phase.UPSTREAMS_ONLY:
             # a server that shuts down may wait for its keep-alive connections
-            self._faults.guard(self._application.pool.close)
+            self._faults.guard(self._application.close)
             self._send_message(ipc.InboundDrained())
         elif flows := self.state.flows.drain():
             self._send_message(ipc.FlowReport(flows))
@@ -397,7 +410,11 @@ def _end(leaf: Leaf) -> float:
 
 def _name(upstream: Upstream) -> str:
     """The unique name of an upstream within this proxy."""
-    parts = [upstream.name, f"dc={upstream.datacenter}" if upstream.datacenter else ""]
+    parts = [
+        upstream.name,
+        f"dc={upstream.datacenter}" if upstream.datacenter else "",
+        upstream.part,
+    ]
     if upstream.external is not None:
         parts.append(str(upstream.external))
     if upstream.kind != "service":

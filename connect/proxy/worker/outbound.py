@@ -30,13 +30,21 @@ HANG_UP_TIME: Final = 1.0
 class Outbound:
     """One outbound connection, from accept to close."""
 
-    def __init__(self, state: WorkerState, selector: EndpointSelector, app: Socket) -> None:
+    def __init__(
+        self,
+        state: WorkerState,
+        selector: EndpointSelector,
+        app: Socket,
+        *,
+        is_other_port: bool = False,
+    ) -> None:
         self._state = state
         self._io = state.io
         self._selector = selector
         self._app = app
         self._account = ConnectionStats(state, DIRECTION, selector.upstream.name, app)
         self._account.destination = selector.upstream.name
+        self._account.is_other_port = is_other_port
         self._tried: set[Key] = set()
         self._endpoint: Endpoint | None = None
         self._attempt: Dialer | None = None

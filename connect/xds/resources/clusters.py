@@ -69,6 +69,7 @@ def upstream_id(upstream: Upstream) -> str:
     if upstream.external is not None:
         return f"destination:{upstream.name}:{upstream.external.host}"
     name = upstream.name if upstream.kind == "service" else f"{upstream.kind}:{upstream.name}"
+    name += f"@{upstream.part}" if upstream.part else ""
     return f"{name}?dc={upstream.datacenter}" if upstream.datacenter else name
 
 

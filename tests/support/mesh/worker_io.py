@@ -279,8 +279,9 @@ class MemoryIO:
         self._check_files()
         return self._opened(listening.waiting.popleft())
 
-    def connect(self, address) -> tuple[End, bool]:
+    def connect(self, address, source="") -> tuple[End, bool]:
         self._check_files()
+        self.last_source = source
         if address in self.silent:
             return self._opened(self.pair(Pending)[0]), False
         ours, theirs = self.pair()

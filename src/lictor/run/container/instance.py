@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import socket
 from collections import defaultdict
 from contextlib import suppress
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
-from lictor.connect.firewall.connections import LISTENING, tcp_sockets
-from lictor.connect.proxycfg.neighbors import NEIGHBORS, Neighbors
-from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address
+from lictor.connect.firewall.netlink import logged_ports
+from lictor.connect.proxycfg.neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
+from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
 from lictor.run.health import Health, Result, probe
@@ -24,11 +27,18 @@ from lictor.run.registration import TTL, report_health
 from lictor.run.sockets import is_listening, listening_hosts
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
-from lictor.sync.docker.sidecar_settings import SIDECAR_PORT, UNREACHED_PORT, Settings, Table
+from lictor.sync.docker.sidecar_settings import (
+    DROPPED_UDP,
+    OTHER_PORTS,
+    SIDECAR_PORT,
+    Settings,
+    Table,
+)
 
 from .network import OUTBOUND_PORT
 
 RETRY_INTERVAL: Final = 3.0
+MAX_DROPPED: Final = 16
 
 
 def neighbors_of(settings: Settings, table: Table) -> Neighbors:
@@ -40,13 +50,38 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
             services[it.service] += (Address(host=it.address, port=it.port),)
             if it.proxy_id:
                 sidecars.setdefault(it.proxy_id, Address(host=it.address, port=SIDECAR_PORT))
-    return Neighbors(dict(services), sidecars)
+    containers: dict[str, tuple[Neighbor, ...]] = defaultdict(tuple)
+    for one in table.members:
+        shared = (address for network, address in one.addresses if network in settings.networks)
+        if hosts := tuple(sorted(shared, key=lambda it: ":" in it)):
+            services.setdefault(one.service, ())
+            sidecars.setdefault(one.proxy_id, Address(host=hosts[0], port=SIDECAR_PORT))
+            neighbor = Neighbor(
+                proxy_id=one.proxy_id,
+                hosts=hosts,
+                port=one.port,
+                is_balanced=one.is_balanced,
+                other_ports=one.other_ports,
+                public=(*one.public, SIDECAR_PORT),
+            )
+            containers[one.service] += (neighbor,)
+    return Neighbors(dict(services), sidecars, dict(containers))
 
 
 def application_host(listening: list[str], own: str) -> str:
-    """Where to call the application. Some, such as PostgreSQL, ask no password on loopback."""
+    """Where to call the application. A call on loopback looks local, so that comes last."""
     hosts = (own if ip_address(each).is_unspecified else each for each in listening)
     return min(hosts, key=lambda each: (ip_address(each).is_loopback, each != own))
+
+
+def _udp_ports() -> set[int]:
+    """The ports of the UDP sockets that have no peer, and listen beyond loopback."""
+    tables = (it for it in map(Path, ("/proc/net/udp", "/proc/net/udp6")) if it.exists())
+    rows = (line.split() for table in tables for line in table.read_text().splitlines()[1:])
+    loopback = re.compile(r"(.{6}7F|0{24}01000000):")
+    return {
+        int(it[1][-4:], 16) for it in rows if it[2].endswith(":0000") and not loopback.match(it[1])
+    }
 
 
 class ContainerInstance:
@@ -59,7 +94,11 @@ class ContainerInstance:
             "Mode": TRANSPARENT,
             "TransparentProxy": {"OutboundListenerPort": OUTBOUND_PORT},
             "LocalServiceAddress": settings.address if settings.port else "",
-            "Config": {"bind_port": SIDECAR_PORT},
+            "Config": {
+                "bind_port": SIDECAR_PORT,
+                INBOUND_PORT: 0 if settings.is_job else OTHER_PORTS,
+                OWN_ADDRESSES: " ".join(settings.addresses),
+            },
         }
         service: dict[str, Any] = {
             "Name": settings.name,
@@ -76,6 +115,8 @@ class ContainerInstance:
         )
         sidecar_id = own.proxy_id if settings.port else ""
         self._body = own.body() or {}
+        self._reported = own.sidecar if settings.port else self._body
+        """The registration of the proxy, whose metadata the sync reads."""
         self.kept = KeptRegistration(self._body, ttl=TTL, sidecar_id=sidecar_id)
         self._health = Health(
             runtime.clock,
@@ -102,7 +143,8 @@ class ContainerInstance:
         """Declare the protocol, check and report, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             # before the first call, unless the servers are down
-            await asyncio.wait([tasks.create_task(self._declare_protocol())], timeout=1)
+            if not self._settings.is_undeclared:
+                await asyncio.wait([tasks.create_task(self._declare_protocol())], timeout=1)
             self._health.result = await self._check()  # the catalog is slow to change an output
             tasks.create_task(self._health.run_reports())
             while True:
@@ -111,15 +153,17 @@ class ContainerInstance:
                 await self._changed.wait()
                 probing.cancel()
 
-    async def report_listener(self) -> None:
-        """For a container without a port: many images listen, and do not say so."""
-        while True:
-            await self._runtime.clock.sleep(self._settings.check_interval)
-            for each in tcp_sockets(LISTENING):
-                is_public = (each.port, "tcp") in self._settings.public
-                if not (is_public or ip_address(each.addresses[0]).is_loopback):
-                    await self._change(self._body["Meta"], UNREACHED_PORT, str(each.port))
-                    return
+    async def report_dropped_udp(self, log: socket.socket) -> None:
+        """Report each port at which the application waits for UDP that the kernel drops."""
+        log.setblocking(False)  # noqa: FBT003
+        dropped: set[int] = set()
+        while len(dropped) < MAX_DROPPED:
+            with suppress(OSError):  # the log has overflowed
+                called = set(logged_ports(await asyncio.get_running_loop().sock_recv(log, 65536)))
+                dropped |= (called - dropped) and called & _udp_ports()
+            if dropped:
+                ports = ",".join(f"{each}/udp" for each in sorted(dropped)[:MAX_DROPPED])
+                await self._change(self._reported["Meta"], DROPPED_UDP, ports)
 
     async def _declare_protocol(self) -> None:
         """A conflict is a warning of the check, since the container is running anyway."""
@@ -146,10 +190,13 @@ class ContainerInstance:
         own = self._settings
         if self._failure:
             return Result("critical", self._failure)
-        if not (listening := listening_hosts(own.port)):
-            return Result("critical", f"Nothing listens on port {own.port}.")
+        if not (own.is_undeclared or (listening := listening_hosts(own.port))):
+            advice = "If the container only calls, give it the label lictor.port: none."
+            return Result("critical", f"Nothing listens on port {own.port}. {advice}")
         if not listening_hosts(SIDECAR_PORT):
             return Result("critical", "The sidecar does not listen yet.")
+        if own.is_undeclared:
+            return Result("passing", "The container is running.")
         host = application_host(listening, own.address)
         if listening == ["::"] and not is_listening(Address(host=host, port=own.port)):
             host = "::1"  # its socket takes no IPv4

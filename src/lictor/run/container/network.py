@@ -6,13 +6,14 @@ import re
 import socket
 import sys
 from contextlib import closing, suppress
+from ipaddress import ip_interface
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lictor.connect.firewall import connections
-from lictor.connect.firewall.kernel import Nftables
-from lictor.connect.firewall.rules import container_inbound, container_outbound
-from lictor.sync.docker.sidecar_settings import CLOSED, SIDECAR_PORT, Settings
+from lictor.connect.firewall import connections, netlink, rules
+from lictor.connect.firewall.kernel import FirewallError, Nftables
+from lictor.connect.firewall.sources import FIXED_SOURCES
+from lictor.sync.docker.sidecar_settings import CLOSED, OTHER_PORTS, SIDECAR_PORT, Settings
 
 USER: Final = 60086
 """Its calls are not redirected. An application that takes this ID only meets closed ports."""
@@ -26,32 +27,58 @@ class Sockets(NamedTuple):
     outbound: list[socket.socket]
     dns: socket.socket
     name_server: str
+    dropped: socket.socket | None
+    """Receives the UDP packets that are dropped."""
 
 
 def capture(settings: Settings) -> Sockets | None:
     """``None`` if it only closes the ports. Raises FirewallError or OSError."""
     with closing(Nftables()) as firewall:
-        _close_ports(firewall, settings)
+        ports, listening = _close_ports(firewall, settings)
         sys.stderr.write(f"{CLOSED}\n")
         if not settings.name:
             return None
-        sockets = Sockets([] if settings.needs_envoy else _listen_for_calls(), *_listen_for_dns())
-        firewall.run(container_outbound(USER, OUTBOUND_PORT, sockets.name_server, DNS_PORT))
-    # A call to a closed port is still being retried, and the next attempt must meet the new rules.
-    for each in connections.tcp_sockets(connections.CONNECTING):
-        connections.forget(each)
-    return sockets
+        outbound = [] if settings.needs_envoy else _listen_for_calls()
+        dns, name_server = _listen_for_dns()
+        subnets = [str(ip_interface(each).network) for each in settings.interfaces]
+        firewall.run(rules.container_outbound(USER, OUTBOUND_PORT, name_server, DNS_PORT, subnets))
+        # A call to a closed port is being retried, and the next attempt must meet the new rules.
+        for each in connections.tcp_sockets(connections.CONNECTING):
+            connections.forget(each)
+        # The application's answers need a route, and an internal network has no default one.
+        netlink.route_locally(FIXED_SOURCES[0])
+        if any(":" in each for each in settings.addresses):
+            netlink.route_locally(FIXED_SOURCES[1])
+        firewall.run(rules.container_sources(USER, SIDECAR_PORT, settings.addresses))
+        try:
+            firewall.run(rules.container_inbound(ports, listening, logs_udp=True))
+            dropped = netlink.packet_log(rules.UDP_LOG_GROUP)
+        except (FirewallError, OSError) as error:
+            sys.stderr.write(f"This kernel cannot report the UDP that is dropped: {error}\n")
+            dropped = None
+    return Sockets(outbound, dns, name_server, dropped)
 
 
-def _close_ports(firewall: Nftables, settings: Settings) -> None:
-    public = [*settings.public, *([(SIDECAR_PORT, "tcp")] if settings.port else [])]
-    firewall.run(container_inbound(public))
+def _close_ports(firewall: Nftables, own: Settings) -> tuple[rules.ContainerPorts, list[int]]:
+    """Also return the closed ports that had a listener."""
+    ports = rules.ContainerPorts(
+        public=own.public,
+        for_host=own.for_host,
+        gateways=own.gateways,
+        sidecar=SIDECAR_PORT if own.port else 0,
+        other_ports=OTHER_PORTS if own.name and not own.is_job else 0,
+        # as plain TCP, the declared port would get the headers that only a sidecar may set
+        excluded=[*own.closed, SIDECAR_PORT, *([] if own.is_undeclared else [own.port])],
+    )
+    firewall.run(rules.container_inbound(ports))
     listeners = connections.tcp_sockets(connections.LISTENING)
-    closed = {it.port for it in listeners if (it.port, "tcp") not in public}
-    firewall.run(container_inbound(public, sorted(closed)))
+    closed = sorted({it.port for it in listeners if (it.port, "tcp") not in own.public})
+    firewall.run(rules.container_inbound(ports, closed))
     for each in connections.tcp_sockets(connections.CONNECTED):
-        if each.port in closed and not each.is_local and not connections.reset(each):
+        is_host = each.port in own.for_host and each.peer[0] in own.gateways
+        if each.port in closed and not (each.is_local or is_host or connections.reset(each)):
             sys.stderr.write("This kernel ends an earlier connection only at its next packet.\n")
+    return ports, closed
 
 
 def _listen_for_calls() -> list[socket.socket]:

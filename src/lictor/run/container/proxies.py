@@ -32,10 +32,13 @@ NEIGHBOR_WAIT: Final = 5.0
 
 
 def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
-    """Whether a socket of this network calls a container whose service has no endpoint."""
+    """Whether a socket of this network calls a container whose service is not yet healthy."""
     called = {it.peer for it in tcp_sockets(CONNECTING | CONNECTED) if not it.is_local}
-    unready = (it for it in upstreams if not it.endpoints)
-    return any((at.host, at.port) in called for it in unready for at in it.neighbor_addresses)
+    unready = [it for it in upstreams if all(each.is_critical for each in it.endpoints)]
+    addresses = [(at.host, at.port) for it in unready for at in it.neighbor_addresses]
+    containers = (one for it in unready for one in it.containers)
+    addresses += [(at, port) for one in containers for at in one.hosts for port in one.other_ports]
+    return not called.isdisjoint(addresses)
 
 
 class BuiltinProxy(Proxy):

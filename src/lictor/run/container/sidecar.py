@@ -87,8 +87,8 @@ class Sidecar:
             start(self._follow_table())
             if self._settings.port:
                 start(self._instance.keep_healthy())
-            elif not self._settings.is_job:
-                start(self._instance.report_listener())
+            if self._sockets.dropped is not None:
+                start(self._instance.report_dropped_udp(self._sockets.dropped))
             if builtin is not None:
                 await builtin.run(stopping)
             else:

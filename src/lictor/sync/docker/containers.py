@@ -51,6 +51,10 @@ class _Network(_Object, frozen=True):
     ipv6: str = field(name="GlobalIPv6Address", default="")
     id: str = field(name="NetworkID", default="")
     endpoint_id: str = field(name="EndpointID", default="")
+    ipv4_prefix: int = field(name="IPPrefixLen", default=0)
+    ipv6_prefix: int = field(name="GlobalIPv6PrefixLen", default=0)
+    gateway: str = ""
+    ipv6_gateway: str = field(name="IPv6Gateway", default="")
 
 
 class _NetworkSettings(_Object, frozen=True):
@@ -98,6 +102,20 @@ class Container(_Object, frozen=True):
         """Each with the ID of its network."""
         networks = (it for _, it in sorted(self.networks.items()))
         return [(it.id, address) for it in networks for address in (it.ipv4, it.ipv6) if address]
+
+    @property
+    def interfaces(self) -> list[str]:
+        """Its addresses, each with the length of its prefix."""
+        networks = [it for _, it in sorted(self.networks.items())]
+        found = [(it.ipv4, it.ipv4_prefix or 16) for it in networks]
+        found += [(it.ipv6, it.ipv6_prefix or 64) for it in networks]
+        return [f"{address}/{length}" for address, length in found if address]
+
+    @property
+    def gateways(self) -> list[str]:
+        """The host's addresses in its networks."""
+        found = {at for it in self.networks.values() for at in (it.gateway, it.ipv6_gateway)}
+        return sorted(found - {""})
 
     @property
     def endpoints(self) -> list[str]:

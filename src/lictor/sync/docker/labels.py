@@ -14,6 +14,8 @@ from .containers import Port, Unusable
 
 MESH: Final = "lictor.mesh"
 PUBLIC: Final = "lictor.public"
+CLOSED: Final = "lictor.closed"
+BALANCE: Final = "lictor.balance"
 _LABEL: Final = re.compile(
     r"lictor\.(?:([0-9]+)\.)?"
     r"(service|port|tags|meta\..+|check(?:\.(?:interval|timeout|tls-skip-verify))?)"
@@ -32,7 +34,7 @@ class Request:
         if not _NAME.fullmatch(self.name):
             raise Unusable(
                 f"the name {self.name[:80]!r} must be 1 to 63 letters, digits, dashes or"
-                " underscores"
+                " underscores: choose another with the label lictor.service"
             )
         if self.name.lower() == "consul":
             raise Unusable("the name consul is reserved for the servers")

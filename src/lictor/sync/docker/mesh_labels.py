@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from ipaddress import ip_address
 from typing import Final
@@ -10,14 +10,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import PROTOCOLS
+from lictor.connect.records import PUBLIC_PORTS, PUBLISHED_PORTS
 from lictor.registry.compat import durations
 
 from . import labels
 from .containers import Config, Container, Port, Unusable
-from .labels import MESH, PUBLIC
-from .sidecar_settings import SIDECAR_PORT, Settings
+from .labels import BALANCE, CLOSED, MESH, PUBLIC
+from .sidecar_settings import OTHER_PORTS, SIDECAR_PORT, Member, Settings
 
 _COMPOSE: Final = ("com.docker.compose.service", "com.docker.compose.config-hash")
+MAX_OTHER_PORTS: Final = 32
+"""Exposed ports that callers are told of. An image may expose a range of thousands."""
 
 
 def shared_network(container: Container) -> str:
@@ -69,30 +72,57 @@ def published_ports(container: Container) -> tuple[Port, ...]:
     return tuple(sorted(ports - {Port(SIDECAR_PORT)}))
 
 
+def _loopback_ports(container: Container) -> tuple[int, ...]:
+    """The TCP ports that only the host itself can call. The source of UDP is easily forged."""
+    published = [it for it in container.ports or () if it.public_port and it.type == "tcp"]
+    wide = {it.private_port for it in published if not (it.ip and ip_address(it.ip).is_loopback)}
+    return tuple(sorted({it.private_port for it in published} - wide - {SIDECAR_PORT}))
+
+
+def _closed_ports(own: Mapping[str, str], public: Collection[Port]) -> tuple[int, ...]:
+    words = own[CLOSED].split(",") if CLOSED in own else ()
+    ports = {labels.parse_port(each.strip()) for each in words}
+    if both := ports.intersection(public):
+        raise Unusable(f"port {min(both).number} is in both {CLOSED} and {PUBLIC}")
+    return tuple(sorted(it.number for it in ports if it.protocol == "tcp"))
+
+
+def _exposed_ports(config: Config) -> list[Port]:
+    """The TCP ports. The engine's list has none of a container in an internal network."""
+    ports = {*map(labels.parse_port, config.exposed_ports or ())} - {Port(SIDECAR_PORT)}
+    return sorted(it for it in ports if it.protocol == "tcp")
+
+
 def settings_of(
     container: Container, config: Config, own: Mapping[str, str], host_address: str
 ) -> Settings:
     """``own`` is from :func:`own_labels`."""
     if (protocol := own[MESH].lower()) not in PROTOCOLS:
         raise Unusable(f"{MESH} must be one of {', '.join(sorted(PROTOCOLS))}")
-    public = public_ports(container, own)
-    # the list has no ports of a container in an internal network
-    ports = {*map(labels.parse_port, config.exposed_ports or ())} - {Port(SIDECAR_PORT)}
-    exposed = {it for it in ports if it.protocol == "tcp"}
-    rest = {key: it for key, it in own.items() if key not in {MESH, PUBLIC, "lictor.ignore"}}
+    labels.boolean(own, BALANCE)
+    public, exposed = public_ports(container, own), _exposed_ports(config)
+    closed = _closed_ports(own, public)
+    for_mesh = {MESH, PUBLIC, CLOSED, BALANCE, "lictor.ignore"}
+    rest = {key: it for key, it in own.items() if key not in for_mesh}
     if is_job := rest.get("lictor.port") == "none":
         del rest["lictor.port"]
-    only_calls = is_job or (len(exposed) != 1 and exposed.issubset(public))
+    is_undeclared = len(exposed) != 1 and "lictor.port" not in rest
+    if is_undeclared:
+        exposed = [it for it in exposed if it not in public and it.number not in closed]
+    request, *others = labels.requests(rest, [Port(0)] if is_job or not exposed else exposed[:1])
     is_job |= container.compose("oneoff") == "True"
-    request, *others = labels.requests(rest, [Port(0)] if only_calls else sorted(exposed))
     if others:
-        raise Unusable(f"in the mesh it has one port: list the others in {PUBLIC}")
-    if request.port.protocol != "tcp" or request.port.number == SIDECAR_PORT:
-        raise Unusable(f"in the mesh its port must be a TCP port other than {SIDECAR_PORT}")
+        raise Unusable(
+            "in the mesh all its ports belong to one service: remove the numbered labels"
+        )
+    if request.port.protocol != "tcp" or request.port.number in {SIDECAR_PORT, OTHER_PORTS}:
+        raise Unusable(f"its port must be a TCP port other than {OTHER_PORTS} and {SIDECAR_PORT}")
+    if request.port.number in closed:
+        raise Unusable(f"{CLOSED} has its declared port: set lictor.port to another, or to none")
     check = request.check("") or {}
     if "Timeout" in check or check.get("HTTP", "").startswith("https:"):
         raise Unusable("in the mesh a check has no TLS and no timeout: use a HEALTHCHECK")
-    if check and not request.port.number:
+    if check and (is_undeclared or not request.port.number):
         raise Unusable("its check needs a port: set the label lictor.port")
     address = container.addresses[0][1]
     return Settings(
@@ -101,14 +131,44 @@ def settings_of(
         name=request.name,
         protocol=protocol,
         port=0 if is_job else request.port.number,
+        is_undeclared=is_undeclared,
         is_job=is_job,
+        closed=closed,
+        for_host=() if is_job else _loopback_ports(container),
+        gateways=tuple(container.gateways),
+        interfaces=tuple(container.interfaces),
         tags=request.tags,
-        meta=request.meta,
+        meta=request.meta | _public_meta(container, public),
         check=own["lictor.check"] if "HTTP" in check else own.get("lictor.check", "").lower(),
         check_interval=durations.parse(check.get("Interval", "5s")),
         networks=tuple(sorted({network for network, _ in container.addresses})),
         address=address,
         advertised=_published_sidecar(container, host_address) or (address, SIDECAR_PORT),
+    )
+
+
+def _public_meta(container: Container, public: Collection[Port]) -> dict[str, str]:
+    """The public TCP ports, by which the doctor finds one that undoes a deny."""
+    numbers = [it.number for it in public if it.protocol == "tcp"][:MAX_OTHER_PORTS]
+    wide = {*published_ports(container)} - {*map(Port, _loopback_ports(container))}
+    lists = {PUBLIC_PORTS: numbers, PUBLISHED_PORTS: [it for it in numbers if Port(it) in wide]}
+    return {key: ",".join(map(str, ports)) for key, ports in lists.items() if ports}
+
+
+def member_of(container: Container, config: Config, own: Settings) -> Member:
+    """What the callers of a container with the settings ``own`` must know."""
+    port = 0 if own.is_undeclared else own.port
+    public = tuple(number for number, protocol in own.public if protocol == "tcp")
+    exposed = () if own.is_job else (it.number for it in _exposed_ports(config))
+    others = [it for it in exposed if it not in {port, *public, *own.closed}]
+    return Member(
+        service=own.name,
+        proxy_id=own.proxy_id,
+        addresses=tuple(container.addresses),
+        port=port,
+        is_balanced=labels.boolean(container.own_labels, BALANCE),
+        other_ports=tuple(others[:MAX_OTHER_PORTS]),
+        public=public,
     )
 
 

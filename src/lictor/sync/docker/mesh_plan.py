@@ -19,7 +19,7 @@ from lictor.sync.annotations import BOOLEANS
 from lictor.sync.errors import Problem
 
 from . import labels, mesh_labels
-from .containers import Container, Listing, Unusable
+from .containers import Container, Listing, Port, Unusable
 from .instances import CONTAINER_ID, CONTAINER_NAME, contenders
 from .options import Options
 from .sidecar_settings import AGENT_FOLDER, MODULE, SYNC_FOLDER, Place, Settings, Table
@@ -95,7 +95,12 @@ class Sidecars:
             for id_, it in self.settings.items()
             if it.name
         }
-        self.table = Table(self._places(before.places), failures)
+        members = (
+            mesh_labels.member_of(self._containers[id_], self._configs[id_], self.settings[id_])
+            for id_ in sorted(failures)
+            if self._containers[id_].compose("oneoff") != "True"
+        )
+        self.table = Table(self._places(before.places), failures, tuple(members))
 
     def _add(self, container: Container, image: Mapping[str, str] | None, options: Options) -> None:
         if _is_ignored(container, image):
@@ -114,10 +119,10 @@ class Sidecars:
         self.settings[container.id] = Settings(container=container.id, public=public)
         if (config := self._configs.get(container.id)) is None:
             raise Unusable("it cannot be inspected")
-        self.settings[container.id] = mesh_labels.settings_of(
-            container, config, own, options.host_address
-        )
-        for port, protocol in sorted({*mesh_labels.published_ports(container)} - {*public}):
+        settings = mesh_labels.settings_of(container, config, own, options.host_address)
+        self.settings[container.id] = settings
+        opened = {*public, *map(Port, settings.for_host)}
+        for port, protocol in sorted({*mesh_labels.published_ports(container)} - opened):
             reason = f"its published port {port}/{protocol} is closed: add it to {labels.PUBLIC}"
             self.problems.append(Problem(container.name, f"{reason}, or do not publish it"))
 
@@ -130,6 +135,8 @@ class Sidecars:
         """Programs such as nginx keep an address, so it leads to its service until it is reused."""
         networks: set[str] = set()
         outside: set[tuple[str, str]] = set()
+        inside: set[tuple[str, str]] = set()
+        """The addresses that lead to their containers at every port."""
         places: dict[tuple[str, str, int], Place | None] = {}
         for id_, container in self._containers.items():
             own = self.settings.get(id_)
@@ -141,13 +148,16 @@ class Sidecars:
                     places |= {(network, address, it.private_port): None for it in exposed}
                     continue
                 places |= {(network, address, port): None for port, _ in own.public}
-                if own.port:
+                inside |= set() if own.is_job else {(network, address)}
+                if own.port and not own.is_undeclared:
                     place = Place(network, address, own.port, own.name, own.proxy_id)
                     places[network, address, own.port] = place
         for it in before:
             if it.network in networks:
+                is_taken = (it.network, it.address) in inside
                 former = replace(it, proxy_id="", is_hidden=(it.network, it.address) in outside)
-                places.setdefault((it.network, it.address, it.port), former)
+                if not is_taken:
+                    places.setdefault((it.network, it.address, it.port), former)
         return tuple(sorted(filter(None, places.values())))
 
     def configs(self, template: Template) -> dict[str, dict[str, Any]]:

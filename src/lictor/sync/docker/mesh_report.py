@@ -17,10 +17,11 @@ from lictor.shell import command_line
 from lictor.sync.errors import Problem
 
 from .instances import CONTAINER_ID
+from .labels import PUBLIC
 from .mesh import Mesh, Status
 from .mesh_plan import OWNER, SUFFIX
 from .plan import AgentState
-from .sidecar_settings import UNREACHED_PORT
+from .sidecar_settings import DROPPED_UDP
 
 TTL: Final = 12.0
 """Seconds. The catalog then shows within 15 s that the sync has stopped."""
@@ -70,8 +71,8 @@ class MeshReport:
             logs = command_line("docker logs {}", name + SUFFIX)
             problems.append(Problem(name, f"its sidecar has not registered: see `{logs}`"))
         for it in (agent.services[id_] for id_ in status.proxies.keys() - missing):
-            if port := it.meta.get(UNREACHED_PORT):
-                reason = f"nobody can call it on port {port}: set lictor.port to that, or to none"
+            if ports := it.meta.get(DROPPED_UDP):
+                reason = f"UDP to it is dropped: to open it to all, add {ports} to {PUBLIC}"
                 problems.append(Problem(it.container, reason))
         problems = [*(Problem(it.subject, it.reason) for it in self.gaps()), *sorted(problems)]
         try:

@@ -14,12 +14,14 @@ SYNC_FOLDER: Final = "/run/sync"
 TOKEN_FILE: Final = "token"  # noqa: S105 - a name
 TABLE_FILE: Final = "containers.json"
 SIDECAR_PORT: Final = 21000
+OTHER_PORTS: Final = 15006
+"""The sidecar's listeners for the declared port, and for all others."""
 CLOSED: Final = "The container's ports are closed."
 """The line of a sidecar's log for which the sync waits."""
 LOG_TIME: Final = 30.0
 """Seconds before a sidecar exits for an error, since the engine removes its log with it."""
-UNREACHED_PORT: Final = "external-docker-unreached-port"
-"""The metadata key by which a sidecar reports that a container without a port listens."""
+DROPPED_UDP: Final = "external-docker-dropped-udp"
+"""The metadata key by which a sidecar reports the UDP ports that are called, but closed."""
 
 
 class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -31,9 +33,18 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     protocol: str = ""
     port: int = 0
-    """0 if the container only calls."""
+    """The port of its instance in the catalog; 0 if it has none."""
+    is_undeclared: bool = False
+    """Whether ``port`` is just the lowest of several, and so has no protocol and no check."""
     is_job: bool = False
-    """Whether that is meant, and not only because it exposes no port."""
+    """Whether the container only calls, so that all its ports are closed to the mesh too."""
+    closed: tuple[int, ...] = ()
+    """The TCP ports that are closed to the mesh too."""
+    for_host: tuple[int, ...] = ()
+    """The TCP ports that are open to the host, which calls from one of the ``gateways``."""
+    gateways: tuple[str, ...] = ()
+    interfaces: tuple[str, ...] = ()
+    """The container's addresses, each with the length of its prefix, as in ``10.0.0.2/24``."""
     tags: tuple[str, ...] = ()
     meta: dict[str, str] = field(default_factory=dict)
     check: str = ""
@@ -49,6 +60,11 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def needs_envoy(self) -> bool:
         """The built-in proxy would relay such requests unseen."""
         return self.protocol in {"http2", "grpc"}
+
+    @property
+    def addresses(self) -> list[str]:
+        """The container's own, in all its networks."""
+        return [each.partition("/")[0] for each in self.interfaces] or [self.address]
 
     @property
     def suffix(self) -> str:
@@ -74,9 +90,25 @@ class Place(Struct, frozen=True, order=True):
     """Whether a container outside the mesh has the address for now."""
 
 
+class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A running container of the mesh, with what its callers must know."""
+
+    service: str
+    proxy_id: str
+    addresses: tuple[tuple[str, str], ...]
+    """Each after the ID of its network."""
+    port: int = 0
+    """The declared one, if any."""
+    is_balanced: bool = False
+    other_ports: tuple[int, ...] = ()
+    """The further TCP ports that it exposes to the mesh."""
+    public: tuple[int, ...] = ()
+
+
 class Table(Struct, frozen=True):
     """What changes while the sidecars run."""
 
     places: tuple[Place, ...] = ()
     failures: dict[str, str] = field(default_factory=dict)
     """Why a container must get no traffic, by its ID."""
+    members: tuple[Member, ...] = ()

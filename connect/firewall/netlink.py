@@ -1,0 +1,85 @@
+"""Requests to the kernel by netlink. Functions raise OSError, and most need CAP_NET_ADMIN.
+
+Source: Linux, ``netlink.h``, ``rtnetlink.h`` and ``nfnetlink_log.h``.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from ipaddress import ip_address
+from typing import Final
+
+from .kernel import NETLINK_NETFILTER
+
+ACKNOWLEDGED, DUMP, _REPLACE = 0x5, 0x301, 0x500
+_ERROR, _DONE, _NEW_ROUTE, _CONFIGURE_LOG = 2, 3, 24, 0x401
+_HEADER: Final = struct.Struct("=IHH8x")
+_PAYLOAD: Final = 9
+
+
+def attribute(kind: int, value: bytes) -> bytes:
+    """An attribute of a message."""
+    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
+
+
+def ask(protocol: int, kind: int, flags: int, body: bytes) -> list[bytes]:
+    """Send one request, and return the messages of the answer."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
+        return _exchange(link, kind, flags, body)
+
+
+def _exchange(link: socket.socket, kind: int, flags: int, body: bytes) -> list[bytes]:
+    messages: list[bytes] = []
+    link.send(_HEADER.pack(_HEADER.size + len(body), kind, flags) + body)
+    while True:
+        for found, message in _messages(link.recv(65536)):
+            if found in {_ERROR, _DONE}:
+                if code := -struct.unpack_from("=i", message)[0]:
+                    raise OSError(code, os.strerror(code))
+                return messages
+            messages.append(message)
+
+
+def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[int, bytes]]:
+    """The kind and content of each message, or with another ``header`` of each attribute."""
+    while data:
+        length, kind, *_ = header.unpack_from(data)
+        yield kind, data[header.size : length]
+        data = data[length + -length % 4 :]
+
+
+def route_locally(address: str) -> None:
+    """Deliver the packets for ``address`` here, although no interface has it."""
+    packed = ip_address(address).packed
+    family = socket.AF_INET if len(packed) == 4 else socket.AF_INET6
+    main_table, static, host_scope, local = 254, 4, 254, 2
+    route = bytes(
+        [family, 8 * len(packed), 0, 0, main_table, static, host_scope, local, 0, 0, 0, 0]
+    )
+    loopback = struct.pack("=I", socket.if_nametoindex("lo"))
+    body = route + attribute(1, packed) + attribute(4, loopback)
+    ask(socket.NETLINK_ROUTE, _NEW_ROUTE, ACKNOWLEDGED | _REPLACE, body)
+
+
+def packet_log(group: int) -> socket.socket:
+    """A socket that receives the packets which rules log to ``group``, also without privilege."""
+    link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
+    try:
+        bind = struct.pack("!BBH", 0, 0, group) + attribute(1, b"\x01")
+        _exchange(link, _CONFIGURE_LOG, ACKNOWLEDGED, bind)
+    except OSError:
+        link.close()
+        raise
+    return link
+
+
+def logged_ports(data: bytes) -> Iterator[int]:
+    """The destination port of each packet in what :func:`packet_log` has received."""
+    for _, message in _messages(data):
+        packet = dict(_messages(message[4:], struct.Struct("=HH"))).get(_PAYLOAD)
+        if packet:
+            start = 4 * (packet[0] & 15) if packet[0] >> 4 == 4 else 40
+            yield int.from_bytes(packet[start + 2 : start + 4])

@@ -1,0 +1,41 @@
+# Include this file in a Compose project, and label its services with lictor.mesh: see docs/guides/docker.md.
+# It adds a cluster of one server with the UI, and the sync that starts the sidecars. It changes none of your networks.
+services:
+  lictor:
+    image: &image ${LICTOR_IMAGE:-lictor}
+    build: ..
+    pull_policy: never
+    restart: unless-stopped
+    command: sh /usr/src/lictor/deploy/mesh-agent.sh
+    environment:
+      LICTOR_CONTROL_SOCKET: /run/lictor/socket
+      LICTOR_HTTP_TOKEN_FILE: /data/management.token
+    ports: ["127.0.0.1:${LICTOR_PORT:-8500}:8500"]
+    volumes: ["lictor-data:/data", "lictor-run:/run/lictor"]
+    networks: [admin-lictor] # so that no application can read a browser's token
+    depends_on: [lictor-sync] # which closes the ports even if the agent cannot start
+
+  lictor-sync:
+    image: *image
+    pull_policy: never
+    restart: unless-stopped
+    command: sync docker -mesh -project=${COMPOSE_PROJECT_NAME} -network=${COMPOSE_PROJECT_NAME}_default -data-dir=/run/lictor/sync -listen=127.0.0.1:8080
+    user: root # the image's own user may not open the engine's socket
+    userns_mode: host # nor may a remapped root
+    network_mode: none
+    environment:
+      LICTOR_HTTP_ADDR: unix:///run/lictor/socket.http
+      LICTOR_HTTP_TOKEN_FILE: /run/lictor/sync.token
+    volumes: ["${LICTOR_DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock", "lictor-run:/run/lictor"]
+    healthcheck: # `up --wait` fails while a labelled container is open
+      test: [CMD, python3, -IS, /usr/src/lictor/deploy/mesh-ready.py]
+      interval: 5s
+      retries: 1
+      start_period: 30s
+
+networks:
+  admin-lictor:
+
+volumes:
+  lictor-data:
+  lictor-run:
