@@ -91,7 +91,9 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             if loaded.config.server:  # its start would import this with the collector running
                 import_module("lictor.daemon.server_role")
 
-        return run_agent(loaded.config, loaded.warnings, reread, files, defaults)
+        if defaults.address_finder is None:
+            return run_agent(loaded.config, loaded.warnings, reread, files)
+        return run_agent(loaded.config, loaded.warnings, reread, files, defaults.address_finder)
 
 
 agent: Final = Command("agent", callback=_run, params=[*flags()])

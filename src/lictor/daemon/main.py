@@ -43,7 +43,7 @@ from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
 from .host_env import interface_addresses
 from .hosts.copies import copy_refusal
-from .hosts.defaults import HostDefaults
+from .hosts.defaults import FinderFactory
 from .installation import watch_installation, watch_links
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
@@ -80,13 +80,14 @@ def run_agent(
     warnings: Sequence[str] = (),
     read_config: Callable[[], AgentConfig] | None = None,
     files: ConfigFiles | None = None,
-    defaults: HostDefaults | None = None,
+    finder: FinderFactory | None = None,
 ) -> int:
     """Run an agent until a signal ends it; return the process's exit code.
 
     ``read_config`` rereads the configuration, for SIGHUP and ``lictor reload``; ``files`` are
     followed for new tokens. A stopped server exits with 1, as Consul's do, because it did not
-    leave the cluster; :mod:`lictor.process.exit_codes` has the alternative.
+    leave the cluster; :mod:`lictor.process.exit_codes` has the alternative. An agent that has
+    chosen its own address has a ``finder``, and exits with 1 when it finds a new one.
     """
     are_detailed, permanent = exit_codes.are_detailed(), exit_codes.permanent()
     os.environ.pop(exit_codes.VARIABLE, None)  # it would change the results of script checks
@@ -115,7 +116,7 @@ def run_agent(
         if config.server and not config.dev:
             refuse_consul_server_data(config.data_dir, runtime.disk)
         sys.setswitchinterval(SWITCH_INTERVAL)
-        code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(()), defaults))
+        code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(()), finder))
     except (RegistryError, StorageError) as error:
         return failed(str(error), error)
     except OSError as error:
@@ -182,13 +183,13 @@ async def _run(
     runtime: Runtime,
     read_config: Callable[[], AgentConfig] | None,
     files: ConfigFiles,
-    defaults: HostDefaults | None,
+    finder: FinderFactory | None,
 ) -> int:
     end, notifier = _Shutdown(), Notifier(runtime.clock)
     if not copy_refusal(config, runtime):
         try:
             code = await _serve(
-                end, config, runtime, read_config, files, notifier=notifier, defaults=defaults
+                end, config, runtime, read_config, files, notifier=notifier, finder=finder
             )
         except _StoppedWhileWaiting:
             return end.code.result()
@@ -223,7 +224,7 @@ async def _serve(
     files: ConfigFiles,
     *,
     notifier: Notifier,
-    defaults: HostDefaults | None,
+    finder: FinderFactory | None,
 ) -> int:
     loop = asyncio.get_running_loop()
     stays = {
@@ -253,7 +254,7 @@ async def _serve(
     addresses = (config.listeners.serf_lan.host, config.advertise_lan, config.advertise_wan)
     tasks = [
         loop.create_task(watch_addresses(addresses, interface_addresses, runtime.clock)),
-        loop.create_task(_follow_own_address(end, config, runtime, defaults)),
+        loop.create_task(_follow_own_address(end, config, runtime, finder)),
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),
         loop.create_task(watch_installation(runtime.clock)),
@@ -312,10 +313,10 @@ async def _serve(
 
 
 async def _follow_own_address(
-    end: _Shutdown, config: AgentConfig, runtime: Runtime, defaults: HostDefaults | None
+    end: _Shutdown, config: AgentConfig, runtime: Runtime, finder: FinderFactory | None
 ) -> None:
-    if defaults is not None and defaults.address_finder is not None:
-        await await_new_address(config.bind_addr, defaults.address_finder(runtime), runtime.clock)
+    if finder is not None:
+        await await_new_address(config.bind_addr, finder(runtime), runtime.clock)
         end.ask(EXIT_FAILED)
 
 

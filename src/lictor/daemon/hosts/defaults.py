@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from lictor.process.terminal import echo
 from lictor.registry.config.consul_directory import refuse_consul_server_data, shared_directory
@@ -25,6 +25,8 @@ from lictor.runtime.system import SystemDisk, system_runtime
 if TYPE_CHECKING:
     from .address_finder import AddressFinder
 
+FinderFactory: TypeAlias = Callable[[Runtime], "AddressFinder"]
+
 
 class HostDefaults:
     """Those of one process. A reload gets the same, so new servers do not call for a restart."""
@@ -35,7 +37,7 @@ class HostDefaults:
         self._held: Credentials | None = None
         self._route = cache(source_address)
         self._address = ""
-        self.address_finder: Callable[[Runtime], AddressFinder] | None = None
+        self.address_finder: FinderFactory | None = None
         """Set if the agent has chosen its own address."""
 
     def below(self, given: Mapping[str, Any], *, interfaces: Interfaces) -> dict[str, object]:
