@@ -93,7 +93,7 @@ ALLOWED_CALLS = {
     "src/lictor/run/envoy_probes.py": SOCKETS,
     "src/lictor/run/firewall/lasting_tables.py": {"time.sleep"},
     # a container's sockets, which are opened as root before there is a runtime
-    "connect/firewall/connections.py": SOCKETS,
+    "connect/firewall/netlink.py": SOCKETS,
     "src/lictor/run/container/__main__.py": {"time.sleep"},
     "src/lictor/run/container/network.py": SOCKETS | {"socket.create_server"},
     "src/lictor/run/container/resolver.py": SOCKETS,
