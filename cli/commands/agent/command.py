@@ -91,9 +91,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             if loaded.config.server:  # its start would import this with the collector running
                 import_module("lictor.daemon.server_role")
 
-        if defaults.address_finder is None:
-            return run_agent(loaded.config, loaded.warnings, reread, files)
-        return run_agent(loaded.config, loaded.warnings, reread, files, defaults.address_finder)
+        chosen = {"finder": defaults.address_finder} if defaults.address_finder else {}
+        return run_agent(loaded.config, loaded.warnings, reread, files, **chosen)
 
 
 agent: Final = Command("agent", callback=_run, params=[*flags()])
