@@ -245,7 +245,7 @@ class XDSServer:
             raise
         finally:
             if traffic.direction == "inbound" and (feed := self._serving.get(node.id)):
-                feed.callers.note_loss(traffic.service, ending)
+                feed.callers.note_loss(traffic.table, ending)
         return b""
 
     async def _receive_load_reports(self, first: Any, token: str, context: Any) -> None:

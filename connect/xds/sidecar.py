@@ -21,6 +21,7 @@ from .resources import (
     extensions,
     failover,
     inbound,
+    neighbors,
     outbound,
     retry_budget,
     tls,
@@ -40,7 +41,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
         for each in snapshot.upstreams
         if each.clusters
     ]
-    targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
+    targets = {each.name: clusters.resolver_cluster(each) for each in upstreams if not each.part}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
     batching = tracing.runtime_values(context)
@@ -49,8 +50,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
     yield Part("roots", tls.roots_secret, (snapshot.roots_pem, snapshot.trust_domains))
     public = snapshot.public
-    if public is not None:
-        yield from inbound.parts(context, snapshot, public, added.inbound)
+    yield from inbound.parts(context, snapshot, added.inbound)
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
     app = (public and public.app.host) or LOOPBACK
     paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
@@ -58,11 +58,14 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     exposed = (untraced, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
-    for upstream in upstreams:
+    for upstream in neighbors.with_other_ports(upstreams):
         name, settings = clusters.upstream_id(upstream), upstream.without_endpoints()
-        yield from clusters.upstream_parts(context, upstream)
-        yield from failover.parts(upstream)
-        yield Part(f"routes {name}", outbound.upstream_route_configuration, (context, settings))
+        if not clusters.shares_clusters(upstream):
+            yield from clusters.upstream_parts(context, upstream)
+            yield from failover.parts(upstream)
+        for at in neighbors.chain_suffixes(upstream) if snapshot.container else ("",):
+            routes = (context, settings, at)
+            yield Part(f"routes {name}{at}", outbound.upstream_route_configuration, routes)
         if upstream.bind.port or upstream.bind.path:
             own = (context, settings, added.outbound)
             yield Part(f"listener {name} {upstream.bind}", outbound.upstream_listener, own)
@@ -70,7 +73,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     if snapshot.mode == TRANSPARENT:
         port = snapshot.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
         shared = (context, port, redirected, added.outbound)
-        yield Part("transparent", transparent.outbound_listener, shared)
+        build = neighbors.outbound_listener if snapshot.container else transparent.outbound_listener
+        yield Part("transparent", build, shared)
 
 
 def context_of(

@@ -193,15 +193,21 @@ def listener_logs(settings: AccessLogs) -> list[JSON]:
     return operator_logs(settings, only_unmatched)
 
 
-def agent_logs(client: Client, direction: Direction, protocol: str, service: str) -> list[JSON]:
-    """The logger that reports the traffic to ``service`` to the access log service."""
+def agent_logs(
+    client: Client, direction: Direction, protocol: str, service: str, redirected_to: int = 0
+) -> list[JSON]:
+    """The logger that reports the traffic to ``service`` to the access log service.
+
+    ``redirected_to`` is the port of the listener for a container's other ports, if it logs those.
+    """
     if not client.reports_traffic:
         return []
     is_http = protocol in HTTP_PROTOCOLS
     needs_token = client.token and not client.injects_token
     token = [{"key": TOKEN_HEADER, "value": client.token}] if needs_token else []
+    side = f"{direction}@{redirected_to}" if redirected_to else direction
     common: JSON = {
-        "log_name": f"{direction}:{protocol if is_http else 'tcp'}:{service}",
+        "log_name": f"{side}:{protocol if is_http else 'tcp'}:{service}",
         "grpc_service": {"envoy_grpc": {"cluster_name": AGENT_CLUSTER}, "initial_metadata": token},
         "transport_api_version": "V3",
         "buffer_size_bytes": BUFFER_BYTES,

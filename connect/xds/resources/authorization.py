@@ -47,10 +47,17 @@ class Destination:
     protocol: str
     leaf: str = tls.LEAF
     """The name of the secret with its certificate."""
+    redirected_to: int = 0
+    """For the other ports of a container: the port of their listener."""
+
+    @property
+    def key(self) -> str:
+        """Its name among the destinations of one proxy."""
+        return revocation.other_ports_key(self.service) if self.redirected_to else self.service
 
     def resource(self, what: str) -> str:
         """The name of one of its authorization resources."""
-        return f"lictor.{what}.{self.service}"
+        return f"lictor.{what}.{self.key}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +111,7 @@ def _table(context: Context, destination: Destination, policy: Policy) -> revoca
         rbac.Decisions.of(policy, destination.service),
         destination.protocol in HTTP_PROTOCOLS,
     )
-    return revocation.Table.of(decisions, destination.service, context.client, is_http=is_http)
+    return revocation.Table.of(decisions, destination.key, context.client, is_http=is_http)
 
 
 def _connection_filter(given: _Authorization) -> Built:
@@ -169,7 +176,9 @@ def mesh_filter_chain(
     if policy.is_revoked:  # its token can report no connection, so only a drain ends them
         return {"filters": []}
     protocol, mesh = destination.protocol, context.mesh.http
-    reported = agent_logs(context.client, "inbound", protocol, destination.service)
+    reported = agent_logs(
+        context.client, "inbound", protocol, destination.service, destination.redirected_to
+    )
     revokes = context.client.has_runtime and context.client.reports_traffic
     closing = revocation.network_filters(_table(context, destination, policy)) if revokes else []
     if context.client.has_lease:
@@ -189,7 +198,7 @@ def mesh_filter_chain(
             **members,
         )
         if context.client.is_standalone:
-            closing.append(revocation.protocol_filter(destination.service))
+            closing.append(revocation.protocol_filter(destination.key))
             if context.client.version >= Feature.TCP_DRAIN_CLOSE:
                 proxy = with_newer_fields(proxy, check_drain_close=True)
         deciding = _network_rbac(context, destination, policy)

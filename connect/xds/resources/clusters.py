@@ -13,6 +13,7 @@ from lictor.connect.discovery.chain import Node, heaviest
 from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
+from lictor.connect.proxycfg.neighbors import is_routed
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
 from lictor.connect.xds.resource import (
     CLUSTER,
@@ -49,6 +50,8 @@ POLICIES: Final = {
     "maglev": "MAGLEV",
 }
 FAILOVER_PREFIX: Final = "failover~"
+OTHER_PORTS: Final = "other-ports"
+"""The ``part`` of an upstream that leads to the address and port that the application dialed."""
 MAX_EJECTION_TIME: Final = 300.0
 RETRY_BUDGET: Final[JSON] = {"budget_percent": {"value": 20}, "min_retry_concurrency": 10}
 KEEPALIVE: Final[JSON] = {
@@ -69,16 +72,26 @@ def upstream_id(upstream: Upstream) -> str:
     if upstream.external is not None:
         return f"destination:{upstream.name}:{upstream.external.host}"
     name = upstream.name if upstream.kind == "service" else f"{upstream.kind}:{upstream.name}"
-    name += f"@{upstream.part}" if upstream.part else ""
     return f"{name}?dc={upstream.datacenter}" if upstream.datacenter else name
+
+
+def shares_clusters(upstream: Upstream) -> bool:
+    """Whether ``upstream`` is a part that uses the clusters of the whole upstream."""
+    return bool(upstream.part) and is_routed(upstream)
 
 
 def cluster_name(upstream: Upstream, target: str) -> str:
     """The name of a target's cluster: its SNI, as in Consul.
 
     A target of another service gets a prefix, since that service may be an upstream too, with
-    other settings.
+    other settings. A part's own cluster is named for the part.
     """
+    if upstream.part and not shares_clusters(upstream):
+        return f"{upstream_id(upstream)}@{upstream.part}"
+    return _target_name(upstream, target)
+
+
+def _target_name(upstream: Upstream, target: str) -> str:
     sni = upstream.clusters[target].label or upstream.clusters[target].sni
     found = upstream.chain.targets[target] if upstream.chain else None
     if found and not found.external and found.service == upstream_id(upstream):
@@ -146,6 +159,17 @@ def eds_cluster(name: str, connect_timeout: float) -> JSON:
         "connect_timeout": duration(connect_timeout or 5.0),
         # only ejections make an endpoint unhealthy; if all are ejected, all are used
         "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
+        **KEEPALIVE,
+    }
+
+
+def original_destination(name: str) -> JSON:
+    """A plaintext cluster that dials the address from which a connection was redirected."""
+    return {
+        "name": name,
+        "type": "ORIGINAL_DST",
+        "lb_policy": "CLUSTER_PROVIDED",
+        "circuit_breakers": circuit_breakers(),
         **KEEPALIVE,
     }
 
@@ -245,9 +269,10 @@ def upstream_parts(context: Context, upstream: Upstream) -> Iterator[Part]:
     """The parts for the clusters and endpoints of ``upstream``."""
     discovered = {target: _Discovered.of(each) for target, each in upstream.clusters.items()}
     arguments = (context, upstream.without_endpoints(), discovered)
-    yield Part(f"clusters {upstream_id(upstream)}", _upstream_clusters, arguments)
+    key = f"clusters {upstream_id(upstream)} {upstream.part}".rstrip()
+    yield Part(key, _upstream_clusters, arguments)
     for target, cluster in upstream.clusters.items():
-        if not discovered[target].by_name:
+        if not discovered[target].by_name and upstream.part != OTHER_PORTS:
             name = cluster_name(upstream, target)
             yield Part(f"endpoints {name}", endpoints_resource, (name, cluster.endpoints))
 
@@ -294,6 +319,10 @@ def _upstream_clusters(
             config |= _dns() | {"eds_cluster_config": None}
             config["load_assignment"] = assignment(name, found.by_name)
         config |= load_balancing(upstream.balance, balancer_of(upstream, target))
+        if upstream.part == OTHER_PORTS:
+            config = original_destination(name) | {"connect_timeout": config["connect_timeout"]}
+        elif upstream.part and upstream.chain:  # calls to the declared port count for the service
+            config["alt_stat_name"] = _target_name(upstream, target)
         age = cluster.max_connection_age
         common = HTTP_OPTIONS | ({"max_connection_duration": duration(age)} if age else {})
         filters = {"http_filters": retry_budget.FILTERS} if upstream.has_retry_filter else {}

@@ -51,6 +51,8 @@ class Filters:
     """Whether a listener must rather close than serve without them."""
     http_only: bool = False
     """Whether a required authorization cannot be had on a TCP listener."""
+    restricts_requests: bool = False
+    """Whether one that authorizes or is required has no filter for TCP."""
     closed: str = ""
     """Why the listeners must deny everything."""
 
@@ -116,6 +118,7 @@ def _add(
     requests of its choice to that host's loopback ports, such as Envoy's admin API.
     """
     filters.required |= restricts(given)
+    for_tcp = len(filters.network)
     try:
         if given.consul_version or given.envoy_version:
             built.unsupported.append(f"extension {given.name}: version constraints are ignored")
@@ -132,6 +135,7 @@ def _add(
                 raise BadSetting("a gateway calls only the HttpService of proxy-defaults")
             _add_authz(built, filters, arguments, upstreams)
             filters.http_only |= given.required and arguments.config.grpc_service is None
+        filters.restricts_requests |= restricts(given) and len(filters.network) == for_tcp
     except (BadExtension, BadSetting) as error:
         text = f"extension {given.name}: {error}"
         if restricts(given):

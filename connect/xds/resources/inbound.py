@@ -1,4 +1,4 @@
-"""A sidecar's public listener, and the cluster and routes of the application behind it."""
+"""A sidecar's inbound listeners, and the clusters and routes of the application behind them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.discovery.traffic_entries import HTTPMatch
-from lictor.connect.proxycfg.snapshot import PERMISSIVE, Policy, Public, Snapshot
+from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
+from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Address, Policy, Public, Snapshot
 from lictor.connect.xds.resource import (
     CLUSTER,
     JSON,
@@ -30,17 +31,19 @@ from .authorization import (
     secure_listener,
 )
 from .base import HTTP_PROTOCOLS, MAX_UINT32, BadSetting, duration, extension, parse_json, typed
-from .clusters import circuit_breakers, static_cluster
+from .clusters import circuit_breakers, original_destination, static_cluster
 from .context import Context
 from .extensions import Filters
 from .listeners import http_connection_manager, listener, tcp_proxy
 from .normalization import plaintext_filter
 from .routes import NO_TIMEOUT, route_configuration, route_match, upgrade_configs, virtual_host
-from .transparent import RESTORE_DESTINATION
+from .transparent import LOOPBACK, RESTORE_DESTINATION, prefix_ranges
 
 PUBLIC: Final = "public_listener"
 PLAINTEXT: Final = "permissive_public_listener"
 LOCAL_APP: Final = "local_app"
+OTHER_PORTS: Final = "other_ports"
+"""The listener and the cluster for all ports of a container but the declared one."""
 RATE_LIMIT: Final = "envoy.filters.http.local_ratelimit"
 RATE_LIMIT_MESSAGE: Final = "filters.http.local_ratelimit.v3.LocalRateLimit"
 REFUSE_WHILE_DOWN: Final = extension(
@@ -53,22 +56,86 @@ REFUSE_WHILE_DOWN: Final = extension(
 """Closes connections before the handshake, so that their callers try another instance."""
 
 
-def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) -> Iterator[Part]:
-    """The parts of the public listener and the application behind it."""
-    destination, config = Destination(snapshot.service, public.protocol), snapshot.config
-    policy = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
-    if added.http_only and public.protocol not in HTTP_PROTOCOLS:
-        closed = "a required ext-authz HttpService cannot authorize TCP, so traffic is denied"
-        policy = replace(policy, closed=closed)
-        yield Part("http only", _unsupported, (closed,))
-    elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
-        yield Part("http only", _unsupported, ("HTTP extensions have no effect on a TCP service",))
-    yield from authorization_parts(context, destination, policy, snapshot.roots_pem, added.http)
-    yield revocation_part(context, [(destination, policy)])
-    permissive = snapshot.mutual_tls_mode == PERMISSIVE and not policy.closed
-    yield Part("application", _application, (public, config, permissive))
-    arguments = (context, destination, public, policy, config, added, permissive)
-    yield Part("public", _public_listener, arguments)
+def parts(context: Context, snapshot: Snapshot, added: Filters) -> Iterator[Part]:
+    """The parts of the inbound listeners and the application behind them."""
+    public, config, roots = snapshot.public, snapshot.config, snapshot.roots_pem
+    given = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
+    served = []
+    if snapshot.container is not None and (bind := snapshot.container.inbound) is not None:
+        destination, policy = Destination(snapshot.service, TCP, redirected_to=bind.port), given
+        if closed := _bypassed_restriction(config, added):
+            policy = replace(policy, closed=closed)
+            yield Part("other ports closed", _unsupported, (closed,))
+        served.append((destination, policy))
+        yield from authorization_parts(context, destination, policy, roots)
+        limit = public.max_connections if public else 0
+        yield Part(OTHER_PORTS, _other_ports, (context, destination, bind, policy, added, limit))
+    if public is not None:
+        destination, policy = Destination(snapshot.service, public.protocol), given
+        if added.http_only and public.protocol not in HTTP_PROTOCOLS:
+            closed = "a required ext-authz HttpService cannot authorize TCP, so traffic is denied"
+            policy = replace(policy, closed=closed)
+            yield Part("http only", _unsupported, (closed,))
+        elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
+            note = "HTTP extensions have no effect on a TCP service"
+            yield Part("http only", _unsupported, (note,))
+        served.append((destination, policy))
+        yield from authorization_parts(context, destination, policy, roots, added.http)
+        permissive = snapshot.mutual_tls_mode == PERMISSIVE and not policy.closed
+        yield Part("application", _application, (public, config, permissive))
+        arguments = (context, destination, public, policy, config, added, permissive)
+        yield Part("public", _public_listener, arguments)
+    if served:
+        yield revocation_part(context, served)
+
+
+def _bypassed_restriction(config: Mapping[str, Any], added: Filters) -> str:
+    """Why a container's other ports must deny every caller; empty if the intentions decide."""
+    closed = "so the container's other ports are closed"
+    if added.restricts_requests:
+        return f"an extension that is required or authorizes needs HTTP, {closed}"
+    if config.get("envoy_public_listener_json"):
+        return f"envoy_public_listener_json may restrict access, {closed}"
+    return ""
+
+
+def _other_ports(
+    context: Context,
+    destination: Destination,
+    bind: Address,
+    policy: Policy,
+    added: Filters,
+    max_connections: int,
+) -> Built:
+    """The kernel redirects only the calls to the container's own addresses and open ports."""
+    timeout = {"connect_timeout": duration(PATIENT_TIMEOUT)}
+    yield Definition(CLUSTER, original_destination(OTHER_PORTS) | timeout)
+    chain = mesh_filter_chain(
+        context, destination, policy, name=OTHER_PORTS, cluster=OTHER_PORTS, added=added
+    )
+    _limit_connections(chain, max_connections)
+    # a connection that was not redirected has the listener's own port
+    refused = [{"destination_port": bind.port}, {"prefix_ranges": prefix_ranges(LOOPBACK)}]
+    chains = [*({"filter_chain_match": each} for each in refused), chain]
+    config = listener(context, OTHER_PORTS, bind, chains, inbound=True)
+    config["listener_filters"] = [RESTORE_DESTINATION]
+    # the denied never reach the TCP proxy's log
+    config["access_log"] += agent_logs(
+        context.client, "inbound", TCP, destination.service, bind.port
+    )
+    closed = config | {"filter_chains": [{"filters": []}]}
+    yield Definition(LISTENER, config, closed if added.required else None)
+
+
+def _limit_connections(chain: JSON, max_connections: int) -> None:
+    if max_connections:
+        limit = extension(
+            "envoy.filters.network.connection_limit",
+            "filters.network.connection_limit.v3.ConnectionLimit",
+            stat_prefix="inbound_connection_limit",
+            max_connections=min(max_connections, MAX_UINT32),
+        )
+        chain["filters"].insert(0, limit)
 
 
 def _unsupported(text: str) -> Built:
@@ -154,14 +221,7 @@ def _public_listener(
     )
     if public.protocol not in HTTP_PROTOCOLS and context.client.has_lease and chain["filters"]:
         chain["filters"].insert(0, REFUSE_WHILE_DOWN)
-    if public.max_connections:
-        limit = extension(
-            "envoy.filters.network.connection_limit",
-            "filters.network.connection_limit.v3.ConnectionLimit",
-            stat_prefix="inbound_connection_limit",
-            max_connections=min(public.max_connections, MAX_UINT32),
-        )
-        chain["filters"].insert(0, limit)
+    _limit_connections(chain, public.max_connections)
     generated = with_chain(chain)
     if permissive:
         _admit_plaintext(

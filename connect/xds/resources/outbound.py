@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Unsupported
 
@@ -16,17 +18,20 @@ from .routes import FAULT_FILTER, route_configuration, upstream_routes, virtual_
 
 
 def upstream_filters(
-    context: Context, upstream: Upstream, added: Filters, *, closed: bool = False
+    context: Context, upstream: Upstream, added: Filters, at: str = "", *, closed: bool = False
 ) -> list[JSON]:
-    """The network filters that send a connection or its requests to ``upstream``."""
-    name = upstream_id(upstream)
+    """The network filters that send a connection or its requests to ``upstream``.
+
+    ``at`` is a suffix for the name of their routes, if one upstream has several filter chains.
+    """
+    name = upstream_id(upstream) + at
     stat_prefix = _stat_prefix(upstream)
     is_http = upstream.protocol in HTTP_PROTOCOLS
     closed = closed or bool(added.closed) or (added.http_only and not is_http)
     if not is_http:
         if closed:
             return []  # Envoy closes such connections at once
-        return [*added.network, tcp_upstream.network_filter(context, stat_prefix, upstream)]
+        return [*added.network, tcp_upstream.network_filter(context, stat_prefix, upstream, at)]
     return [
         http_connection_manager(
             context,
@@ -52,14 +57,15 @@ def http_filters(added: Filters, *, closed: bool) -> list[JSON]:
     return [*normalization.around(normalizing, own), FAULT_FILTER]
 
 
-def upstream_route_configuration(context: Context, upstream: Upstream) -> Built:
+def upstream_route_configuration(context: Context, upstream: Upstream, at: str = "") -> Built:
     """The routes that :func:`upstream_filters` refers to, or the settings of its TCP proxy."""
     if upstream.protocol in HTTP_PROTOCOLS:
         name = upstream_id(upstream)
         host = virtual_host(name, upstream_routes(upstream))
-        yield route_configuration(name, [host], validate=context.mesh.validate_clusters)
+        routes = route_configuration(name, [host], validate=context.mesh.validate_clusters)
+        yield replace(routes, config=routes.config | {"name": name + at})  # with shared budgets
     else:
-        yield from tcp_upstream.resources(context, _stat_prefix(upstream), upstream)
+        yield from tcp_upstream.resources(context, _stat_prefix(upstream), upstream, at)
 
 
 def upstream_listener(context: Context, upstream: Upstream, added: Filters) -> Built:

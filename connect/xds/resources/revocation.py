@@ -66,6 +66,7 @@ class Table:
     """Whose connections to ``service`` may stay open."""
 
     service: str
+    """The service's name, or its :func:`other_ports_key`."""
     others_stay: bool
     exceptions: frozenset[str]
     is_http: bool = False
@@ -114,6 +115,11 @@ class Table:
         for at in {position(name) for name in self.exceptions}:
             found ^= {at, at + 1}
         return sorted(found)
+
+
+def other_ports_key(service: str) -> str:
+    """The name of the table for a container's other ports, which are TCP for every service."""
+    return f"{service}@other-ports"
 
 
 @lru_cache(maxsize=4096)

@@ -181,7 +181,7 @@ def _route(
     )
     if timeout := destination.request_timeout or (resolver and resolver.request_timeout):
         action["timeout"] = _timeout(timeout)
-    elif upstream.protocol == "grpc":
+    elif upstream.protocol == "grpc" or not upstream.has_default_timeout:
         action |= NO_TIMEOUT
     elif destination.retry_on:  # which may retry an attempt that timed out
         action["timeout"] = RESPONSE_TIMEOUT

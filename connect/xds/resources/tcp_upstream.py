@@ -6,6 +6,8 @@ connection. The chain names only the first target: a ``Redirect`` moves open con
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import EXTENSION, JSON, TCP_PROXY_PREFIX, Built, Definition
 
@@ -17,21 +19,24 @@ from .listeners import discovered_filter, tcp_proxy
 from .routes import connection_hash
 
 
-def network_filter(context: Context, stat_prefix: str, upstream: Upstream) -> JSON:
+def network_filter(context: Context, stat_prefix: str, upstream: Upstream, at: str = "") -> JSON:
     """The last filter of a chain. It needs :func:`resources` with the same arguments."""
     if not context.client.has_lease:
         return _proxy(context, stat_prefix, upstream)
-    first = resolver_cluster(upstream).removeprefix(FAILOVER_PREFIX)
+    # a container that goes takes its part away, which must not change the chain of its address
+    whole = replace(upstream, part="") if upstream.chain else upstream
+    first = resolver_cluster(whole).removeprefix(FAILOVER_PREFIX)
     default = tcp_proxy(context, stat_prefix, first, access_log=[])
-    found = discovered_filter(_name(stat_prefix, upstream), "filters.network.tcp_proxy.v3.TcpProxy")
+    name = _name(stat_prefix, upstream) + at
+    found = discovered_filter(name, "filters.network.tcp_proxy.v3.TcpProxy")
     found["config_discovery"]["default_config"] = default["typed_config"]
     return found
 
 
-def resources(context: Context, stat_prefix: str, upstream: Upstream | None) -> Built:
+def resources(context: Context, stat_prefix: str, upstream: Upstream | None, at: str = "") -> Built:
     """The settings of that filter."""
     if upstream is not None and context.client.has_lease:
-        name = {"name": _name(stat_prefix, upstream)}
+        name = {"name": _name(stat_prefix, upstream) + at}
         yield Definition(EXTENSION, _proxy(context, stat_prefix, upstream) | name)
 
 

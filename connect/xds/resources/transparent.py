@@ -12,7 +12,7 @@ from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definiti
 
 from . import host_names, tls
 from .base import extension
-from .clusters import KEEPALIVE, circuit_breakers, upstream_id
+from .clusters import original_destination, upstream_id
 from .context import Context
 from .extensions import Filters
 from .listeners import listener, tcp_proxy
@@ -32,15 +32,37 @@ def prefix_ranges(networks: Iterable[str]) -> list[JSON]:
     return [{"address_prefix": str(one[0]), "prefix_len": one.prefixlen} for one in parsed]
 
 
+def forwarding(context: Context, cluster: str, added: Filters) -> list[JSON]:
+    """The network filters that send a connection to an ``ORIGINAL_DST`` cluster."""
+    proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster)
+    return [] if added.closed or added.http_only else [*added.network, proxy]
+
+
+def direct_cluster(context: Context, upstream: Upstream) -> Definition:
+    """The cluster for the instances of ``upstream`` that are dialed directly."""
+    identities = sorted({each.identity for each in upstream.dialed_directly})
+    socket = tls.upstream_socket(context, sni="", identities=identities, protocol="tcp")
+    cluster = original_destination(f"passthrough~{upstream_id(upstream)}")
+    return Definition(CLUSTER, cluster | {"transport_socket": socket})
+
+
+def outside_cluster() -> Definition:
+    """The cluster for destinations outside the mesh."""
+    cluster = original_destination(ORIGINAL_DESTINATION)
+    return Definition(CLUSTER, cluster | host_names.SAME_HTTP_VERSION)
+
+
+def redirected_listener(context: Context, port: int, chains: list[JSON]) -> JSON:
+    """The outbound listener with ``chains``, which see the address that was dialed."""
+    bind = Address(host="127.0.0.1", port=port, dual_stack=True)
+    config = listener(context, "outbound_listener", bind, chains, inbound=False)
+    return config | {"listener_filters": [RESTORE_DESTINATION]}
+
+
 def outbound_listener(
     context: Context, port: int, upstreams: list[Upstream], added: Filters
 ) -> Built:
     """The listener that iptables redirects to, and the clusters that only it uses."""
-
-    def forwarding(cluster: str) -> list[JSON]:
-        proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster)
-        return [] if added.closed or added.http_only else [*added.network, proxy]
-
     by_address: list[tuple[Iterable[str], list[JSON]]] = []
     by_port: dict[int, dict[str, Upstream]] = {}
     for upstream in upstreams:
@@ -48,11 +70,9 @@ def outbound_listener(
         for at in filter(None, (*upstream.neighbor_addresses, upstream.external)):
             by_port.setdefault(at.port, {}).setdefault(at.host, upstream)
         if direct := upstream.dialed_directly:
-            name = f"passthrough~{upstream_id(upstream)}"
-            identities = sorted({each.identity for each in direct})
-            socket = tls.upstream_socket(context, sni="", identities=identities, protocol="tcp")
-            yield Definition(CLUSTER, _original_destination(name) | {"transport_socket": socket})
-            by_address.append(([each.host for each in direct], forwarding(name)))
+            yield (cluster := direct_cluster(context, upstream))
+            filters = forwarding(context, cluster.name, added)
+            by_address.append(([each.host for each in direct], filters))
     chains = _address_chains(by_address)
     passthrough = not context.mesh.transparent_proxy.mesh_destinations_only
     named_ports = []
@@ -69,16 +89,14 @@ def outbound_listener(
         for each in at_port:
             match = each["filter_chain_match"] | {"destination_port": number}
             chains.append(each | {"filter_chain_match": match})
-    bind = Address(host="127.0.0.1", port=port, dual_stack=True)
-    config = listener(context, "outbound_listener", bind, chains, inbound=False)
-    config["listener_filters"] = [RESTORE_DESTINATION]
+    config = redirected_listener(context, port, chains)
     closed = config | {"filter_chains": chains[:1]}
     if named_ports:
         config |= host_names.inspection(named_ports, RESTORE_DESTINATION)
     if passthrough:
-        outside_cluster = _original_destination(ORIGINAL_DESTINATION)
-        yield Definition(CLUSTER, outside_cluster | host_names.SAME_HTTP_VERSION)
-        config["default_filter_chain"] = {"filters": forwarding(ORIGINAL_DESTINATION)}
+        yield outside_cluster()
+        filters = forwarding(context, ORIGINAL_DESTINATION, added)
+        config["default_filter_chain"] = {"filters": filters}
     yield Definition(LISTENER, config, closed if added.required else None)
 
 
@@ -95,13 +113,3 @@ def _address_chains(candidates: Iterable[tuple[Iterable[str], list[JSON]]]) -> l
             match = {"prefix_ranges": prefix_ranges(own)}
             chains.append({"filter_chain_match": match, "filters": filters})
     return chains
-
-
-def _original_destination(name: str) -> JSON:
-    return {
-        "name": name,
-        "type": "ORIGINAL_DST",
-        "lb_policy": "CLUSTER_PROVIDED",
-        "circuit_breakers": circuit_breakers(),
-        **KEEPALIVE,
-    }

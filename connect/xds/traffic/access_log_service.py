@@ -97,7 +97,7 @@ class AccessLogService:
                 message = _decoded(data, feed)
                 traffic.track(message, callers, now=began, wall=wall)
                 if backlog.may_have_dropped(message, len(data), wall=wall):
-                    callers.note_loss(traffic.service, "Envoy may have dropped access log entries")
+                    callers.note_loss(traffic.table, "Envoy may have dropped access log entries")
                     observer.note_loss(traffic.direction)
                     self._metrics.late_access_logs.inc()
                 count = traffic.add(message, observer, now=began, wall=int(wall))
@@ -194,7 +194,7 @@ def _receivers(
     if traffic.by_sni:
         traffic.link(feed.callers.tables, partial(_may_write, authorizer))
     if traffic.protocol == TCP and not feed.client.has_lease:
-        feed.callers.note_loss(traffic.service, "Envoy's bootstrap is too old to list connections")
+        feed.callers.note_loss(traffic.table, "Envoy's bootstrap is too old to list connections")
     return feed.callers, feed.observer
 
 

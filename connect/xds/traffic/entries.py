@@ -19,7 +19,7 @@ from lictor.connect.traffic.results import LONG_STREAM, Result, classify
 from lictor.connect.traffic.tap import TappedRequest
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE, Direction
 from lictor.connect.xds.resources.access_logs import DETAILS_TAG, MAY_BE_LISTED
-from lictor.connect.xds.resources.revocation import Table
+from lictor.connect.xds.resources.revocation import Table, other_ports_key
 
 from . import fields
 from .counters import Key, Target
@@ -39,12 +39,17 @@ class Traffic:
 
     The service is the destination: the proxy's own if inbound, and an upstream if outbound.
     A gateway's listener has many: its log says ``*``, and each route is named after its service.
-    At a terminating gateway, the SNI names the service.
+    At a terminating gateway, the SNI names the service. The log of a container's other ports has
+    the port of their listener in its direction, as in ``inbound@15006``.
     """
 
     def __init__(self, log_name: str) -> None:
         """Raises ValueError if the name is malformed."""
-        direction, self.protocol, self.service = log_name.split(":", 2)
+        side, self.protocol, self.service = log_name.split(":", 2)
+        direction, _, port = side.partition("@")
+        self._redirected_to = int(port or 0)
+        self.table = other_ports_key(self.service) if port else self.service
+        """The name under which :class:`DeniedCallers` knows the connections of this log."""
         if direction not in {"inbound", "outbound"} or self.protocol not in PROTOCOLS:
             raise ValueError("unknown direction or protocol")
         if not 0 < len(self.service) <= MAX_NAME:
@@ -58,8 +63,8 @@ class Traffic:
 
     @property
     def services(self) -> Iterable[str]:
-        """Those whose traffic the log has."""
-        return self._linked.values() if self.by_sni else (self.service,)
+        """The names of the tables whose connections the log has."""
+        return self._linked.values() if self.by_sni else (self.table,)
 
     def link(self, tables: Iterable[Table], may_write: Callable[[str], bool]) -> None:
         """Set the services of a terminating gateway, to which entries are assigned by SNI."""
@@ -107,12 +112,13 @@ class Traffic:
                 callers.note_entries(service, delay=delay)
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
-            if not (service := self._destination(common)):
+            if not (service := self._destination(common) if self.by_sni else self.table):
                 continue
+            connection = fields.connection(common, self._redirected_to)
             if common.access_log_type not in {TcpUpstreamConnected, TcpPeriodic}:
-                callers.closed(service, fields.connection(common))
+                callers.closed(service, connection)
             elif caller := fields.peer(common, fields.MAX_URI):
-                callers.opened(service, fields.connection(common), caller)
+                callers.opened(service, connection, caller)
         self._track_requests(message.http_logs.log_entry, callers, now)
 
     def _track_requests(self, entries: Iterable[Any], callers: DeniedCallers, now: float) -> None:

@@ -142,11 +142,14 @@ def was_routed(common: Any) -> bool:
     )
 
 
-def connection(common: Any) -> str:
-    """Identifies the downstream connection, by its socket: ``X-Forwarded-For`` has no effect."""
+def connection(common: Any, redirected_to: int = 0) -> str:
+    """Identifies the downstream connection, by its socket: ``X-Forwarded-For`` has no effect.
+
+    A redirected connection is logged with the port that was dialed, which is not its socket's.
+    """
     remote = common.downstream_direct_remote_address.socket_address
     local = common.downstream_local_address.socket_address
-    return f"{remote.address[:64]}:{remote.port_value}>{local.port_value}"
+    return f"{remote.address[:64]}:{remote.port_value}>{redirected_to or local.port_value}"
 
 
 def stream(common: Any) -> int:
