@@ -4,7 +4,7 @@
 #   curl http://127.0.0.1:8080/
 #   docker compose exec lictor lictor intention create -deny api redis
 name: lictor-example
-include: [../../deploy/mesh.yml]
+include: [../../deploy/lictor.yml]
 
 services:
   nginx:

@@ -8,7 +8,7 @@ import time
 from contextlib import closing
 from statistics import median
 
-from containers.example import ExampleStory, remove_extras
+from containers.example import OWN_SUBNET, ExampleStory, remove_extras
 from containers.labels import docker
 from containers.stack import PROJECT
 from docker import APIClient
@@ -47,7 +47,7 @@ class MeshBench(ExampleStory):
 
     def play(self):
         """Print the figures."""
-        self.stack.keep_addresses()
+        self.stack.override({"networks": {"default": OWN_SUBNET}})
         self.stack.up()
         self.until("traffic", self.is_meshed)
         addresses = [f"10.86.0.{10 + number}" for number in range(COUNT)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import time
@@ -17,6 +18,8 @@ from containers.story import HTTP, WEB, Story, expect, fetch, page
 DENY_SECONDS, RETURN_SECONDS = 2.0, 10.0
 EXTRA = "lictor-compose-test-extra"
 """The label of the containers that are not in the file."""
+OWN_SUBNET = {"ipam": {"config": [{"subnet": "10.86.0.0/24", "ip_range": "10.86.0.128/25"}]}}
+"""For the network ``default``. The engine assigns no address below .128 by itself."""
 SCAN = """
 import socket, sys
 for target in sys.argv[1:]:
@@ -77,15 +80,11 @@ class ExampleStory(Story):
             expect("Permission denied" in leaf, "a denial")
 
     def resolve(self) -> None:
-        """A container outside the mesh needs ``dns:``."""
+        """The sidecar answers."""
         with self.steps("containers resolve .consul"):
             name = "redis.service.consul"
             call = HOLD.replace('"redis"', repr(name)).removesuffix("redis.recv(1)\n")
             self.stack.execute("api", "python3", "-c", call)
-            found = self.run(
-                "--rm", "--dns=10.86.0.2", code=SCAN, words=["nginx.service.consul:80"]
-            )
-            expect(found.strip() == "nginx.service.consul:80", f"the public port: {found}")
 
     def start_impatient(self) -> None:
         """Its first call waits for its sidecar, whichever proxy that is."""
@@ -130,8 +129,10 @@ class ExampleStory(Story):
         if engine.restart(self.steps):
             self.returns("after the engine's restart", "ps")
         self.stack.up("--scale=api=3")
-        with self.steps("three replicas share the traffic"):
-            self.until("three", lambda: len(answerers() - {""}) == 3, seconds=RETURN_SECONDS)
+        with self.steps("with three replicas, nginx still reaches the one whose address it has"):
+            self.until("traffic", self.is_meshed, seconds=RETURN_SECONDS)
+            self.until("three", lambda: len(healthy("api")) == 3)
+            expect(len(answerers()) == 1, "one replica answers")
         docker("rm", "--force", f"{PROJECT}-api-1")
         self.returns("the replica that nginx calls is removed", "ps")
         self.expect_closed("the ports are still closed")
@@ -217,6 +218,10 @@ def answerer() -> str:
 
 def answerers() -> set[str]:
     return {answerer() for _ in range(12)}
+
+
+def healthy(service: str) -> list[object]:
+    return json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{service}?passing"))
 
 
 def sidecars(*flags: str) -> set[str]:

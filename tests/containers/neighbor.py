@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 
-from containers.example import EXTRA, ExampleStory, remove_extras
+from containers.example import EXTRA, OWN_SUBNET, ExampleStory, remove_extras
 from containers.labels import docker
 from containers.stack import PROJECT
 from containers.story import expect
 
 ADDRESSES = [f"10.86.0.{number}" for number in range(10, 20)]
-"""The engine assigns none of these by itself. The example's Redis has the first."""
+"""The example's Redis has the first."""
 REDIS, AGENT, SYNC = (f"{PROJECT}-{name}-1" for name in ("redis", "lictor", "lictor-sync"))
 CLOSE_SECONDS = REPORT_SECONDS = 15.0
 MISSES = 6
@@ -38,7 +38,7 @@ class NeighborStory(ExampleStory):
         self.addresses = {REDIS: ADDRESSES[0]}
         self.closed_since: dict[str, float] = {}
         redis = {"networks": {"default": {"ipv4_address": ADDRESSES[0]}}}
-        self.stack.override({"services": {"redis": redis}})
+        self.stack.override({"services": {"redis": redis}, "networks": {"default": OWN_SUBNET}})
         with self.steps("up, with a neighbor that calls all the time"):
             self.stack.up()
             self.until("traffic", self.is_meshed)

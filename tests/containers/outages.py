@@ -25,7 +25,7 @@ class OutagesStory(NeighborStory):
     """
 
     def scenes(self) -> None:
-        """In deploy/mesh.yml, the agent is the only server."""
+        """The included agent is the only server."""
         for name, without in {
             "agent": self.without_agent,
             "token": self.without_token,

@@ -1,8 +1,9 @@
-"""The example in other setups: a strict umask, IPv6, a wrong socket, and remapped users."""
+"""The example in other setups: other networks, a strict umask, a wrong socket, remapped users."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import sys
@@ -11,10 +12,11 @@ from ipaddress import IPv4Address, ip_network
 from pathlib import Path
 from unittest.mock import patch
 
+import pytest
 from support.processes import REPOSITORY
 
 from containers import engine
-from containers.example import DENY_SECONDS, ExampleStory, answerer
+from containers.example import DENY_SECONDS, OWN_SUBNET, SCAN, ExampleStory, answerer, sidecars
 from containers.labels import docker
 from containers.neighbor import REPORT_SECONDS
 from containers.shell import CommandFailed
@@ -33,7 +35,8 @@ class SetupsStory(ExampleStory):
 
     def play(self) -> None:
         """Each begins with no container."""
-        for scene in (self.use_strict_umask, self.use_ipv6, self.use_wrong_socket):
+        scenes = self.use_strict_umask, self.use_external_network, self.use_fixed_address
+        for scene in (*scenes, self.use_taken_port, self.use_wrong_socket):
             self.stack.keep_addresses()
             scene()
             self.stack.compose("down", "--volumes", "--timeout=0")
@@ -50,12 +53,42 @@ class SetupsStory(ExampleStory):
             expect(not hidden, f"the image's user can read its scripts, also {hidden}")
         with patch.dict(os.environ, LICTOR_IMAGE=tag):
             self.start_and_deny()
-            self.expect_private_route()
+            self.take_out()
+
+    def take_out(self) -> None:
+        """Remove the include and the labels from the running stack."""
+        with self.steps("without the include and the labels, one up gives the plain stack"):
+            with self.stack.edited(lambda it: re.sub(r"(?m)^ *(include|labels):.*$", "", it)):
+                self.stack.up("--remove-orphans")
+            self.until("traffic", answerer)
+            self.until("no sidecar", lambda: not sidecars("--all"))
+            expect(self.stack.services() == {"nginx", "api", "redis"}, "only the applications")
+
+    def use_external_network(self) -> None:
+        """The project's ``default`` is a network that something else has made."""
+        name = f"{PROJECT}_default"
+        docker("network", "create", name)
+        self.stack.override({"networks": {"default": {"name": name, "external": True}}})
+        try:
+            self.start_and_deny()
+        finally:
+            self.stack.compose("down", "--volumes", "--timeout=0")
+            docker("network", "rm", name)
+
+    def use_fixed_address(self) -> None:
+        """deploy/mesh.yml has the agent in ``default``, for containers with ``dns:``."""
+        include = f"include: [{REPOSITORY / 'deploy/mesh.yml'}]"
+        with self.stack.edited(lambda it: re.sub(r"(?m)^include:.*$", include, it)):
+            self.use_ipv6()
+            with self.steps("a container outside the mesh resolves .consul"):
+                name = "nginx.service.consul:80"
+                flags = "--rm", "--dns=10.86.0.2"
+                self.until(name, lambda: name in self.run(*flags, code=SCAN, words=[name]))
 
     def use_ipv6(self) -> None:
         """The engine prefers a network with both IP versions as the way to a published port."""
-        ipv4 = {"subnet": str(NETWORK), "ip_range": "10.86.0.128/25"}
-        network = {"enable_ipv6": True, "ipam": {"config": [ipv4, {"subnet": "fd86::/64"}]}}
+        subnets = [*OWN_SUBNET["ipam"]["config"], {"subnet": "fd86::/64"}]
+        network = {"enable_ipv6": True, "ipam": {"config": subnets}}
         self.stack.override({"networks": {"default": network}})
         self.start_and_deny()
         with self.steps(
@@ -69,6 +102,16 @@ class SetupsStory(ExampleStory):
             self.stack.override({"networks": {"default": network, ADMIN: admin}})
             self.stack.up("--wait")
             self.expect_private_route()
+
+    def use_taken_port(self) -> None:
+        """The agent cannot start, since another program has the port of its UI."""
+        with socket.create_server(("127.0.0.1", HTTP)), pytest.raises(CommandFailed):
+            self.stack.up()
+        self.stack.up("--no-deps", "nginx", "api", "redis")
+        self.until("three sidecars", lambda: len(sidecars()) == 3)
+        targets = ["api:8000", "redis:6379"]
+        with self.steps("without the agent, the ports are closed"):
+            self.until("closed ports", lambda: not self.run("--rm", code=SCAN, words=targets))
 
     def use_wrong_socket(self) -> None:
         """The sync never reaches its engine."""

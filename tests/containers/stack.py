@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,7 @@ class Stack:
     ) -> None:
         self._addressed = addressed
         self._overrides = directory / "overrides.json"
+        self._file, self._copy = REPOSITORY / file, directory / "compose.yml"
         self._compose = [
             *compose,
             *("--project-name", PROJECT, "--project-directory", str((REPOSITORY / file).parent)),
@@ -52,6 +54,17 @@ class Stack:
     def override(self, settings: Mapping[str, object]) -> None:
         """Lay ``settings`` over the file, in place of the last ones."""
         self._overrides.write_text(json.dumps(settings))  # Compose reads YAML, which includes JSON
+
+    @contextmanager
+    def edited(self, edit: Callable[[str], str]) -> Iterator[None]:
+        """Use the file as ``edit`` changes its text."""
+        self._copy.write_text(edit(self._file.read_text()))
+        position = self._compose.index(str(self._file))
+        self._compose[position] = str(self._copy)
+        try:
+            yield
+        finally:
+            self._compose[position] = str(self._file)
 
     def use_addresses(self, net: str, *, moved: int = 0) -> None:
         """Give the agents other addresses the next time that the network is made.
