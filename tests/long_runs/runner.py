@@ -20,7 +20,7 @@ POLL = 0.05
 SEEDS_PER_ROUND = 1000
 """A round may use the seeds that follow its own."""
 SOAK_GRACE = 2.0
-LIGHT_AT_ONCE = 3
+LIGHT_AT_ONCE = 4
 
 
 @dataclass(frozen=True)

@@ -76,10 +76,10 @@ subprocess.run("sleep 60 & echo $!", shell=True, start_new_session=True)
     assert not psutil.pid_exists(daemon)
 
 
-def test_only_three_light_parts_run_together():
+def test_only_four_light_parts_run_together():
     light, heavy = part("light", is_light=True), part("heavy")
-    assert runner.can_start(light, [light] * 2)
-    assert not runner.can_start(light, [light] * 3)
+    assert runner.can_start(light, [light] * 3)
+    assert not runner.can_start(light, [light] * 4)
     assert not runner.can_start(light, [heavy])
     assert not runner.can_start(heavy, [light])
 
