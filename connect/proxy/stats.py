@@ -128,7 +128,20 @@ RELAYED: Final = Metric("relayed", "Bytes relayed as TCP, also while open.", (*E
 _SEEN: Final = (*ENDS, "transport", "observed")
 OBSERVED: Final = Metric("observed", "Closed connections by their first bytes.", _SEEN)
 OBSERVED_OPEN: Final = Metric("observed_open", "Open ones, likewise.", _SEEN, "gauge")
+OTHER_PORT_SECONDS: Final = Metric(
+    "other_port_seconds",
+    "The part of CONNECT_SECONDS for a container's ports other than the declared one.",
+    ENDS,
+    "histogram",
+)
+OTHER_PORT_ERRORS: Final = Metric(
+    "other_port_errors",
+    "The part of CONNECTIONS for those ports that is not ok.",
+    CONNECTIONS.labels,
+)
 UNEXPORTED: Final = (
+    OTHER_PORT_SECONDS,
+    OTHER_PORT_ERRORS,
     FAILURES,
     STREAM_CORRECTION,
     OPEN_REQUESTS,

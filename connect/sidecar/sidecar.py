@@ -33,6 +33,7 @@ from lictor.connect.proxycfg.agent_api import (
     AgentRefusal,
     credential_of,
 )
+from lictor.connect.proxycfg.neighbors import containers_by_host
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.traffic.tap_forwarder import TapForwarder
@@ -395,6 +396,7 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
     failing = sorted({f"listener {name}: {why}" for name, why in listeners})
     denied = denied_watches(status.denials)
     errors = {(host, port): why for it in supervisor.unreached.values() for host, port, why in it}
+    containers = containers_by_host(feed.snapshot) if errors else {}
     return ProxyReport(
         proxy_id=feed.snapshot.proxy_id,
         service=feed.snapshot.service,
@@ -404,7 +406,7 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
         rejected=(*status.rejected, *failing, *denied),
         trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
         unreached=tuple(
-            UnreachedInstance(address=host, port=port, error=why)
+            UnreachedInstance(address=host, port=port, error=why, proxy_id=containers.get(host, ""))
             for (host, port), why in sorted(errors.items())[:MAX_PROBLEMS]
         ),
     )

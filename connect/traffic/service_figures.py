@@ -30,6 +30,8 @@ class TrafficFigures(Record, frozen=True, kw_only=True):
     """The 95th percentile of the latency, in seconds. For ``tcp`` it is the time to connect."""
     usual_p95: float | None
     """The median of ``P95`` over the 14 minutes before; ``null`` if they had little traffic."""
+    recovered: bool = False
+    """Whether the failures came in one run that is over, and calls have succeeded since."""
 
 
 class ServiceFigures(Record, frozen=True, kw_only=True):

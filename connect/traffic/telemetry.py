@@ -47,6 +47,8 @@ EJECTED_AT: Final = " at "
 """What separates the service and the address in an item of ``ejected``."""
 NODE_PROXY: Final = " (node proxy)"
 """How the ``version`` of a node proxy ends. Older servers refuse a new ``data_plane``."""
+PLAINTEXT: Final = "plaintext"
+"""Stands for the other end of a connection without mutual TLS."""
 
 Direction: TypeAlias = Literal["inbound", "outbound"]
 Transport: TypeAlias = Literal["http", "tcp"]
@@ -135,6 +137,10 @@ class UnreachedInstance(Record, frozen=True, kw_only=True):
     """The port that it connects to."""
     error: str
     """Why the last attempt failed."""
+    proxy_id: str = ""
+    """If the address is that of a container on the same node: the ID of its sidecar. A sidecar
+    gives its own ID for a port at which its application accepts no connection.
+    """
 
 
 class ProxyReport(Record, frozen=True, kw_only=True):
@@ -249,6 +255,8 @@ class Edge(Record, frozen=True, kw_only=True):
     received_bytes: int = 0
     byte_rate: float = 0.0
     """For ``tcp``, bytes per second in both directions together."""
+    recovered: bool = False
+    """Whether the failures came in one run that is over, and calls have succeeded since."""
 
 
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:

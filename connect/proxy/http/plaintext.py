@@ -8,8 +8,9 @@ from lictor.connect.intentions.overrides import PATH_OVERRIDES
 from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import Request
 from lictor.connect.proxy.stats import RETRIES
-from lictor.connect.proxy.tcp.worker_state import PLAINTEXT, WorkerState
+from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxy.tracing import Tracer
+from lictor.connect.traffic.telemetry import PLAINTEXT
 
 from . import stats
 from .headers import forwarded

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
-from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, PLAINTEXT
+from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.traffic.first_bytes import SERVER_FIRST, SILENT
 from lictor.connect.traffic.latency import coarse, trimmed
@@ -27,6 +27,7 @@ from lictor.connect.traffic.telemetry import (
     EJECTED_AT,
     MAX_COUNT,
     MAX_EDGES,
+    PLAINTEXT,
     REPORT_INTERVAL,
     Direction,
     EdgeCount,
@@ -189,6 +190,10 @@ def edges_between(
     latencies: dict[tuple[str, ...], tuple[int, ...]] = {}
     for metric, labels, count, buckets in growth:
         end = labels[:2]
+        # an end with requests has TCP connections only at a container's other ports
+        is_http = end in http or (serves_http and end[:1] == ("inbound",))
+        connects = stats.OTHER_PORT_SECONDS if is_http else stats.CONNECT_SECONDS
+        closes = stats.OTHER_PORT_ERRORS if is_http else stats.CONNECTIONS
         if metric in HTTP_FIELDS:
             fields[(*end, "http")][HTTP_FIELDS[metric]] += count
         elif metric in {stats.REQUEST_SECONDS.name, stats.STREAM_CORRECTION.name}:
@@ -196,14 +201,15 @@ def edges_between(
             latencies[(*end, "http")] = tuple(map(sum, both))
         elif metric == stats.DENIALS.name:
             fields[("inbound", labels[0], "http" if serves_http else "tcp")]["denied"] += count
-        elif end in http or (serves_http and end[:1] == ("inbound",)):
-            continue  # connections that carry requests
-        elif metric == stats.OPEN.name:
+        elif metric == closes.name and serves_http and labels[::2] == ("inbound", "denied"):
+            fields[(*end, "http")]["denied"] -= count
+            fields[(*end, "tcp")]["denied"] += count
+        elif metric == stats.OPEN.name and not is_http:
             fields[(*end, "tcp")]["open"] += count
-        elif metric == stats.CONNECT_SECONDS.name:
+        elif metric == connects.name:
             fields[(*end, "tcp")]["requests"] += sum(buckets)
             latencies[(*end, "tcp")] = buckets
-        elif metric == stats.CONNECTIONS.name and labels[2] in NOT_CONNECTED:
+        elif metric == closes.name and labels[2] in NOT_CONNECTED:
             fields[(*end, "tcp")]["requests"] += count
             fields[(*end, "tcp")]["failures"] += count
     closed, opened = (_observed(growth, after, it) for it in (stats.OBSERVED, stats.OBSERVED_OPEN))
@@ -223,7 +229,7 @@ def edges_between(
             if protocol == "http"
             else row["requests"] + row["denied"],
             failures=row["failures"],
-            denied=row["denied"],
+            denied=max(0, row["denied"]),
             open=max(row["open"], row["relays"]),
             sent_bytes=row["sent"],
             received_bytes=row["received"],
@@ -233,7 +239,7 @@ def edges_between(
             fine_latencies=trimmed(fine or ()),
         )
         for (direction, peer, protocol), row in fields.items()
-        if peer not in NOT_A_SERVICE
+        if peer not in NOT_A_SERVICE and not (row.keys() == {"denied"} and row["denied"] <= 0)
     )
 
 

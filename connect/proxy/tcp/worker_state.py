@@ -26,6 +26,8 @@ from lictor.connect.proxy.stats import (
     OBSERVED,
     OBSERVED_OPEN,
     OPEN,
+    OTHER_PORT_ERRORS,
+    OTHER_PORT_SECONDS,
     RELAYED,
     Metric,
     Tally,
@@ -62,8 +64,6 @@ SILENT: Final = "silent"
 """The outcome of a connection that closed without sending anything; it is not logged."""
 NOT_CONNECTED: Final = frozenset({"no_endpoint", "handshake", "overflow", "timeout"})
 """The outcomes of connections that were never relayed."""
-PLAINTEXT: Final = "plaintext"
-"""The peer label of a connection without mutual TLS."""
 EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Errors that mean local resource exhaustion."""
 
@@ -184,6 +184,13 @@ class WorkerState:
             return ""
         return stand_in(self.io.peer(accepted).host, application.host, container.addresses)
 
+    def note_port(self, port: Address, error: str) -> None:
+        """Record how a call to a container's port, which no health check covers, has ended."""
+        if error:
+            self.unreached.note((port.host, port.port), error)
+        else:
+            self.unreached.forget((port.host, port.port))
+
     def knows(self, one: object) -> bool:
         """Whether ``one`` is an open connection."""
         return one in self.inbound or one in self.outbound
@@ -282,6 +289,8 @@ class ConnectionStats:
         self._open = True
         self._connect_seconds = self._state.io.now - self._began
         tally.observe(CONNECT_SECONDS, self._connect_seconds, self.direction, self.peer)
+        if self.is_other_port:
+            tally.observe(OTHER_PORT_SECONDS, self._connect_seconds, self.direction, self.peer)
         tally.cell(OPEN, self.direction, self.peer).value += 1
         return self._connect_seconds
 
@@ -289,6 +298,8 @@ class ConnectionStats:
         """Record the close. ``received`` counts bytes from the downstream."""
         state, tally = self._state, self._state.tally
         tally.count(CONNECTIONS, self.direction, self.peer, outcome)
+        if self.is_other_port and outcome != OK:
+            tally.count(OTHER_PORT_ERRORS, self.direction, self.peer, outcome)
         relay, self.relay = self.relay, None
         if relay is not None:
             self._count_relayed(received, sent)

@@ -311,16 +311,23 @@ class Inbound:
     def _on_dial_failed(self, error: OSError) -> None:
         if self._other_port is None:
             self._application.probe.dial_failed(error)
+        self._note_other_port(error_text(error))
         self.abort(f"the application: {error_text(error)}", "no_endpoint")
 
     def _on_early_close(self, _: int) -> None:
         self.abort("the downstream closed while connecting to the application", "reset")
 
+    def _note_other_port(self, error: str) -> None:
+        if self._other_port is not None:
+            self._state.note_port(self._other_port, error)
+
     def _on_connect_timeout(self) -> None:
+        self._note_other_port("connecting timed out")
         self.abort("the application did not accept the connection in time", "timeout")
 
     def _start_relay(self, app_mask: int | None) -> None:
         assert self._app is not None
+        self._note_other_port("")
         self._account.opened()
         self._relay = self._account.relay = Relay(
             self._state.batch,

@@ -12,8 +12,9 @@ from lictor.connect.proxy.stats import Tally
 from lictor.connect.proxy.tcp.dialer import PlainDialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream
-from lictor.connect.proxy.tcp.worker_state import OK, PLAINTEXT, ConnectionStats, WorkerState
+from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.traffic.telemetry import PLAINTEXT
 
 CONNECT_TIMEOUT: Final = 5.0
 """Seconds to reach a destination outside the mesh."""
@@ -125,6 +126,7 @@ class Plaintext:
 
     def _connected(self, stream: PlainStream) -> None:
         state = self._state
+        self._note("")
         self._stop_dialing()
         self._account.opened()
         near = PlainStream(self._accepted)
@@ -134,9 +136,22 @@ class Plaintext:
         self._relay.start()
 
     def _failed(self, why: str, _: bool) -> None:  # noqa: FBT001 - as ``Failed`` has it
+        self._note(why)
         self.abort(why, "no_endpoint")
 
+    def _note(self, error: str) -> None:
+        """A container's call may be for a neighbor's public port, which the doctor then names."""
+        state, at = self._state, self._target
+        if (
+            isinstance(at, Address)
+            and not self._inbound
+            and state.snapshot
+            and state.snapshot.container
+        ):
+            state.note_port(at, error)
+
     def _timed_out(self) -> None:
+        self._note("connecting timed out")
         self.abort("connect timeout", "timeout")
 
     def _stop_dialing(self) -> None:

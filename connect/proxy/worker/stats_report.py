@@ -16,12 +16,15 @@ from lictor.connect.proxy.policy.upstream import EndpointSelector
 from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import EJECTED, OPEN_REQUESTS, Report, Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
+from lictor.connect.proxycfg.neighbors import containers_by_host
 from lictor.connect.proxycfg.snapshot import Address
 
 from .outbound import Outbound
 
 LASTING: Final = 4.0
 """Seconds for which an endpoint must fail before it is reported: a restart takes less."""
+IDLE: Final = 90.0
+"""Seconds without a call after which a container's failing port is no longer reported."""
 
 
 def stats_report(
@@ -55,9 +58,12 @@ def _unreached(
 ) -> tuple[tuple[str, int, str], ...]:
     """The endpoints that keep failing. Forgets those that are gone: their ports get reused."""
     if failures := state.unreached.recent():
-        for gone in failures.keys() - {key[:2] for each in selectors for key in each.endpoints}:
-            state.unreached.forget(gone)
-            del failures[gone]
+        hosts = containers_by_host(state.snapshot) if state.snapshot else {}
+        for at in failures.keys() - {key[:2] for each in selectors for key in each.endpoints}:
+            if at[0] not in hosts:
+                state.unreached.forget(at)
+            if at[0] not in hosts or failures[at].last < state.io.now - IDLE:
+                del failures[at]
     return tuple((*at, it.error) for at, it in failures.items() if it.last - it.since >= LASTING)
 
 

@@ -108,7 +108,7 @@ class FlowBatcher:
             for it in report.edges
             if it.open and not it.requests and it.direction == "inbound"
         } | {
-            (report.service, it.service, False)
+            (report.service, it.service, it.protocol == TCP)
             for it in report.routes or ()
             if it.open and not it.requests and it.datacenter in {"", calls.datacenter}
         }

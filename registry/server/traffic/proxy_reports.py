@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from lictor.connect.traffic.breakdown import Dimension
 from lictor.connect.traffic.paths import PathTraffic
-from lictor.connect.traffic.protocols import ProtocolStatus
+from lictor.connect.traffic.protocols import HTTP_VERSIONS, ProtocolStatus
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import (
     MAX_NAME,
@@ -85,6 +85,13 @@ class ProxyReports:
     def _exists(self, service: str) -> bool:
         return is_known(self._state(), service)
 
+    def _has_requests(self, service: str) -> bool:
+        """Whether its figures are those of requests. Only Envoy counts them for HTTP/2."""
+        version = HTTP_VERSIONS.get(declared_in(self._state(), service))
+        return version == 1 or (
+            version == 2 and self._services.has_requests(service, self._clock.now())
+        )
+
     def _clear(self) -> None:
         self._window = TrafficWindow()
         self._proxies: dict[ProxyKey, tuple[ProxyStatus, float, str]] = {}
@@ -103,7 +110,9 @@ class ProxyReports:
         self._silent = SilentCallers(MAX_PROXIES)
         self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
         """Each with the time until which it is reused."""
-        self._sampler = Sampler(self._window.series, self._breakdown.has_counting_proxy)
+        self._sampler = Sampler(
+            self._window.series, self._breakdown.has_counting_proxy, self._has_requests
+        )
         self._services = ServiceTable(self._exists, since=self._clock.now())
         self._all_services: tuple[float, ServiceTraffic] | None = None
 
@@ -300,7 +309,12 @@ def _status(report: ProxyReport) -> ProxyStatus:
         ejected=_shortened(report.ejected[:MAX_PROBLEMS]),
         unreached=report.unreached
         and tuple(
-            replace(it, address=it.address[:MAX_NAME], error=it.error[:MAX_PROBLEM_LENGTH])
+            replace(
+                it,
+                address=it.address[:MAX_NAME],
+                error=it.error[:MAX_PROBLEM_LENGTH],
+                proxy_id=it.proxy_id[:MAX_NAME],
+            )
             for it in report.unreached[:MAX_PROBLEMS]
         ),
     )

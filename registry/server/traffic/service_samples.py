@@ -34,7 +34,13 @@ class ServiceKey(NamedTuple):
 class Sampler:
     """Turns reports into samples, and remembers enough to count each call at only one end."""
 
-    def __init__(self, edges: Mapping[SeriesKey, Series], has_proxy: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        edges: Mapping[SeriesKey, Series],
+        has_proxy: Callable[[str], bool],
+        has_requests: Callable[[str], bool],
+    ) -> None:
+        self._has_requests = has_requests
         self._edges = edges
         self._has_proxy = has_proxy
         self._redirects: SharedTable[tuple[str, str], float] = SharedTable(MAX_REDIRECTS)
@@ -45,13 +51,14 @@ class Sampler:
     ) -> dict[ServiceKey, Sample]:
         """The samples of a valid report, which the edges already include."""
         samples: dict[ServiceKey, Sample] = defaultdict(Sample)
-        for route in report.routes or ():
+        routes = list(filter(self._is_counted, report.routes or ()))
+        for route in routes:
             if route.service not in {"", route.destination}:
                 self._redirects.put((report.service, route.service), now + WINDOW, owner)
             for key in _route_keys(route, report.service, calls):
                 _add(samples[key], route)
-        routed = {each.destination for each in report.routes or ()}
-        for edge in report.edges:
+        routed = {each.destination for each in routes}
+        for edge in filter(self._is_counted, report.edges):
             if edge.direction == "inbound":
                 self._add_received(samples, edge, calls)
                 continue
@@ -59,6 +66,10 @@ class Sampler:
             if edge.destination not in routed and calls.admits(edge.source, edge.destination):
                 _add(samples[ServiceKey(edge.destination, "inbound")], edge)
         return samples
+
+    def _is_counted(self, count: EdgeCount | RouteCount) -> bool:
+        """Connections, as to a container's other ports, stay out of the figures of requests."""
+        return count.protocol == "http" or not self._has_requests(count.destination)
 
     def _add_received(
         self, samples: dict[ServiceKey, Sample], edge: EdgeCount, calls: PermittedCalls

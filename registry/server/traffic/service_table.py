@@ -87,6 +87,11 @@ class ServiceTable:
             if self._table.put(key, replace(series, figures=figures), owner):
                 self._truncated_until = period.ended + WINDOW
 
+    def has_requests(self, service: str, now: float) -> bool:
+        """Whether HTTP requests to ``service`` were counted within the window."""
+        series = self._table.rows.get(ServiceKey(service, "inbound"))
+        return series is not None and now < series.http_until
+
     def expire(self, *, now: float) -> None:
         """Forget the series that have ended. A service that is gone has a minute to come back."""
         for key, series in list(self._table.rows.items()):

@@ -134,6 +134,21 @@ def per_second(requests: int, *, began: float, updated: float, now: float) -> fl
     return round(requests / max(elapsed, 1.0), 3)
 
 
+def has_recovered(periods: Sequence[tuple[float, float, float]], *, now: float) -> bool:
+    """Whether the failures came in one run, as while a stack starts, and calls have worked since.
+
+    Each period has its end, its requests and its failures. One without requests counts if it is
+    the last, because it is reported only while something is open.
+    """
+    busy = [*(it for it in periods[:-1] if it[1] or it[2]), *periods[-1:]]
+    failing = [index for index, it in enumerate(busy) if it[2] > 0]
+    if not failing or failing[-1] - failing[0] >= len(failing):
+        return False
+    since = busy[failing[-1] :]
+    successes = min(sum(it[1] - it[2] for it in part) for part in (since, busy))
+    return len(since) > 1 and round(successes) > 0 and now > since[0][0] + REPORT_INTERVAL
+
+
 def recent_rate(series: Series | None, *, now: float) -> float:
     """The requests per second at one end of an edge."""
     if series is None or not (slots := _recent(series.slots, now)):
@@ -194,6 +209,12 @@ def _edge(
             _, lost, _, taken, returned, *_ = _sum(inbound)
             failures = max(failures, min(lost, requests - denied))
             sent, received = max(sent, taken), max(received, returned)  # Envoy misses some
+    ends = (
+        [(it.opened + SLOT, it.counts[0], it.counts[1]) for it in end.slots]
+        for end in (outbound, inbound)
+        if end
+    )
+    recoveries = (has_recovered(it, now=now) for it in ends if any(row[2] for row in it))
     edge = Edge(
         source=key[0],
         destination=key[1],
@@ -212,6 +233,7 @@ def _edge(
         total=series.total,
         latencies=tuple(latencies),
         fine_latencies=summed(slot.fine for slot in series.slots),
+        recovered=failures > 0 and not denied and all(recoveries),
         open=max(opened.get((*key, end), 0) for end in ("outbound", "inbound")),
     )
     return with_percentiles(edge)

@@ -17,7 +17,7 @@ from lictor.connect.traffic.latency import FineLatencies, fine_percentile
 from lictor.connect.traffic.service_figures import TrafficFigures, TrafficSeries
 from lictor.connect.traffic.telemetry import MAX_COUNT, REPORT_INTERVAL, success_rate
 
-from .table import WINDOW, per_second
+from .table import WINDOW, has_recovered, per_second
 
 STEP: Final = 10.0
 """Seconds. Step *n* begins at ``n * STEP`` on the leader's clock."""
@@ -156,6 +156,9 @@ def last_minute(
     denied = min(round(sum(values[_DENIED::_WIDTH])), requests)
     failures = max(0, min(round(sum(values[_FAILURES::_WIDTH])), requests - denied))
     began = max(series.began, first * STEP)
+    after = step_of(series.updated) + 2
+    ends = (step * STEP for step in range(after - len(values) // _WIDTH, after))
+    periods = zip(ends, values[_REQUESTS::_WIDTH], values[_FAILURES::_WIDTH], strict=True)
     return TrafficFigures(
         subset=subset,
         datacenter=datacenter,
@@ -167,6 +170,7 @@ def last_minute(
         success_rate=success_rate(requests, failures, denied),
         p95=series.p95,
         usual_p95=series.usual_p95,
+        recovered=failures > 0 and not denied and has_recovered(list(periods), now=now),
     )
 
 

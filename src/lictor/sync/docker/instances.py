@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
 
+from lictor.connect.records import CONTAINER_NAME
 from lictor.sync.errors import Problem
 
 from . import labels, registrator
@@ -18,7 +19,6 @@ from .options import Options
 ENGINE: Final = "external-docker-engine"
 SYNC: Final = "external-docker-sync"
 CONTAINER_ID: Final = "external-docker-id"
-CONTAINER_NAME: Final = "external-docker-name"
 MAX_SERVICES: Final = 64
 """Of one container, which may expose a range of thousands of ports."""
 

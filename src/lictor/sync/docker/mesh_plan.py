@@ -15,12 +15,13 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions.gaps import Gap
+from lictor.connect.records import CONTAINER_NAME
 from lictor.sync.annotations import BOOLEANS
 from lictor.sync.errors import Problem
 
 from . import labels, mesh_labels
 from .containers import Container, Listing, Port, Unusable
-from .instances import CONTAINER_ID, CONTAINER_NAME, contenders
+from .instances import CONTAINER_ID, contenders
 from .options import Options
 from .sidecar_settings import AGENT_FOLDER, MODULE, SYNC_FOLDER, Place, Settings, Table
 
