@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.records import CONTAINER_NAME
 from lictor.connect.traffic.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import (
@@ -37,12 +38,27 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
     require_all_nodes(facts)
     healthy: set[str] = set()
     causes: dict[str, list[HealthCheck]] = defaultdict(list)
+    served: dict[str, str] = {}
+    containers: dict[str, list[str]] = defaultdict(list)
     for instance in metered(known(facts.instances)):
+        if instance.service.kind == PROXY:
+            served[instance.service.name] = instance.service.proxy.destination_service_name
+        if container := (instance.service.meta or {}).get(CONTAINER_NAME):
+            port = (
+                ""
+                if instance.service.kind or not instance.service.port
+                else f":{instance.service.port}"
+            )
+            containers[instance.service.name].append(container + port)
         if critical := [each for each in instance.checks if each.status == CRITICAL]:
             causes[instance.service.name].append(max(critical, key=_is_maintenance))
         else:
             healthy.add(instance.service.name)
-    for name in sorted(causes.keys() - healthy):
+    unhealthy = causes.keys() - healthy
+    # a sidecar has the health of its service too
+    for name in sorted(
+        it for it in unhealthy if served.get(it, it) == it or served[it] not in unhealthy
+    ):
         checks = causes[name]
         check = min(checks, key=_is_maintenance)
         count = len(checks)
@@ -63,9 +79,10 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
             continue
         output = _one_line(check.output) or "it has reported no result, or one without output"
         state = "its only instance fails" if count == 1 else f"none of its {count} instances passes"
+        where = f" ({first_names(containers[name])})" if name in containers else ""
         yield error(
             name,
-            f"{state} its checks; {check.name} on {check.node}: {output}",
+            f"{state} its checks{where}; {check.name} on {check.node}: {output}",
             "Start an instance or correct the check. Deregister the service if it is gone.",
         )
 

@@ -11,6 +11,7 @@ from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
 from .calls import Branch, Call, backends, branches, implied_upstreams, upstreams
+from .containers import containers_in
 from .dead_ends import Catalog, Fault, fault_of
 from .facts import (
     Facts,
@@ -105,7 +106,16 @@ def missing_upstreams(facts: Facts) -> Iterator[Finding]:
 def dead_upstreams(facts: Facts) -> Iterator[Finding]:
     """Every route, split and redirect of an upstream ends at a healthy instance."""
     declared = set(upstreams(facts))
+    nodes: dict[str, set[str]] = defaultdict(set)
+    for container in containers_in(known(facts.instances)):
+        nodes[container.service].add(container.node)
     for call, branch, fault in _dead_ends(facts, sorted({*declared, *implied_upstreams(facts)})):
+        if (
+            fault.end.kind == "unhealthy"
+            and not fault.has_failed_over
+            and nodes[call.source] & nodes[branch.targets[0].service]
+        ):
+            continue  # a container's neighbors call it while no instance is healthy
         if call not in declared or not _is_not_found(call, branch, fault):
             yield _finding(call, fault)
     for instance in metered(known(facts.instances)):

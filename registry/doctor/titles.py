@@ -70,6 +70,8 @@ FAULTS: Final = {
     "instance-ejected": "Callers have ejected an instance",
     "proxy-token-denied": "A proxy's token lacks a permission",
     "instance-unreachable": "A proxy cannot connect to a healthy instance",
+    "container-port-failing": "Calls to a port of a container are failing",
+    "container-port-public": "A public port of a container undoes a deny",
     "protocol-mismatch": "The mesh does not use the protocol that a service speaks",
     "traffic-failing": "Calls between two services are failing",
     "traffic-denied": "Intentions are denying a service's requests",

@@ -10,12 +10,14 @@ from typing import Final
 
 from lictor.connect.discovery.route_labels import router_labels
 from lictor.connect.discovery.traffic_entries import ServiceRouter
-from lictor.connect.traffic.telemetry import Edge
+from lictor.connect.traffic.telemetry import PLAINTEXT, Edge
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
+from .calls import ListedEntries
 from .cluster import MAX_NAMES, first_names
+from .containers import containers_in, failing_ports
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
@@ -29,6 +31,15 @@ NEARLY_ALL: Final = 0.9
 NOTABLE: Final = 0.1
 """The share of denied requests from which they are a warning."""
 
+REQUESTS_DENIED: Final = (
+    "Compare the intention's permissions and JWT requirements with the paths that the caller "
+    "sends, after any rewrite by a route."
+)
+CONNECTIONS_DENIED: Final = (
+    "HTTP permissions and JWT requirements deny all plain TCP, which includes every port of a "
+    "container but the declared one. If the caller needs that, give the intention an Action."
+)
+
 NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies report no failed connections"
 
 
@@ -39,8 +50,14 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     failing = [
         (f"{edge.source} => {edge.destination}", edge)
         for edge in metered(known(facts.traffic).edges)
-        if edge.failures >= MIN_REQUESTS and edge.destination not in explained
+        if edge.failures >= MIN_REQUESTS
+        and not edge.recovered
+        and edge.destination not in explained
     ]
+    ports: set[str] = set()
+    with suppress(Skipped):
+        ports.update(it.subject for it in (failing_ports(facts) if failing else ()))
+    failing = [it for it in failing if it[1].protocol == "http" or it[1].destination not in ports]
     # a missing upstream is only a warning, and so would be listed after the errors that it causes
     causes: dict[str, Finding] = {}
     with suppress(Skipped):  # its own check says so
@@ -48,6 +65,8 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     denied = {
         it.source: it for it in metered(known(facts.traffic).edges) if it.denied >= MIN_REQUESTS
     }
+    places = _places(facts) if failing else {}
+    entries = ListedEntries(() if isinstance(facts.entries, Unknown) else facts.entries)
     for subject, edge in sorted(failing, key=lambda it: it[0] not in causes):
         count = f"{edge.failures} of {_recent(edge)} failed"
         is_total = edge.failures >= NEARLY_ALL * (edge.requests - edge.denied)
@@ -61,6 +80,13 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             continue
         if found := causes.get(subject):
             yield error(subject, f"{found.cause}; {count}", found.fix)
+        elif edge.destination == PLAINTEXT:
+            yield error(
+                edge.source,
+                f"it calls addresses outside the mesh, and {count}",
+                "Its sidecar's log has the address and port of each. A container that is stopped, "
+                "or has no label lictor.mesh, is outside the mesh too.",
+            )
         elif onward := denied.get(edge.destination):
             caller, callee = onward.source, onward.destination
             explain = command_line("lictor intention explain {} {}", caller, callee)
@@ -73,12 +99,29 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
         elif not injected:
             yield error(
                 subject,
-                count,
-                "If this began with a rollout, `lictor rollout SERVICE -undo` goes "
-                "back. Otherwise tap the calls, and read the application's logs. If it gets no "
-                "calls, check that it listens at its sidecar's local_service_port.",
+                count + places.get(edge.destination, ""),
+                _general_fix(edge, entries, is_container=edge.destination in places),
             )
     _require_all_edges(facts)
+
+
+def _places(facts: Facts) -> dict[str, str]:
+    """The containers of each service with their declared ports, as the end of a cause."""
+    names: dict[str, list[str]] = defaultdict(list)
+    for each in containers_in(() if isinstance(facts.instances, Unknown) else facts.instances):
+        port = each.sidecar.service.proxy.local_service_port
+        names[each.service].append(f"{each.name} (declared port {port})" if port else each.name)
+    return {service: f"; it runs in {first_names(it)}" for service, it in names.items()}
+
+
+def _general_fix(edge: Edge, entries: ListedEntries, *, is_container: bool) -> str:
+    fix = "Tap the calls, and read the application's logs."
+    if not is_container:
+        fix += " If it gets no calls, check that it listens at its sidecar's local_service_port."
+    if (resolver := entries.resolver(edge.destination)) and resolver.subsets:
+        undo = command_line("lictor rollout {} -undo", edge.destination)
+        fix += f" If this began with a rollout, `{undo}` goes back."
+    return fix
 
 
 def _faults(facts: Facts) -> Iterator[tuple[set[str], str]]:
@@ -116,8 +159,7 @@ def denied_edges(facts: Facts) -> Iterator[Finding]:
             yield (error if edge.denied >= NEARLY_ALL * edge.requests else warning)(
                 f"{edge.source} => {edge.destination}",
                 f"the permissions of its intention denied {edge.denied} of {_recent(edge)}",
-                "Compare the intention's permissions and JWT requirements with the paths that the "
-                "caller sends, after any rewrite by a route.",
+                REQUESTS_DENIED if edge.protocol == "http" else CONNECTIONS_DENIED,
             )
     _require_all_edges(facts)
 

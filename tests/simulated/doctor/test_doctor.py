@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from support import doctor_faults
-from support.polling import eventually
+from support.doctor_findings import SAFE, findings, finds, intend, put
 from support.proxy_reports import received, sent
 from support.shells import words_of
 from support.simulated_acl import READER, WRITER, with_tokens
@@ -25,39 +25,7 @@ from lictor.registry.cluster import tags
 from lictor.registry.doctor.checks import CHECKS
 from lictor.runtime.conditions import PENDING_RESTART
 
-SAFE = {
-    "encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=",
-    "http_config.allow_write_http_from": ["10.0.0.0/8"],
-    "connect.enabled": True,
-    "autopilot.cleanup_dead_servers": False,
-}
 DAY = 86_400
-
-
-async def findings(cluster, at="s0"):
-    checks = (await cluster.get(at, "/v1/lictor/doctor"))["Checks"]
-    return {check["Code"]: check["Findings"] for check in checks if check["Findings"]}
-
-
-async def finds(cluster, *codes, at="s0"):
-    """Wait until exactly ``codes`` have findings; return those of the first."""
-    found = {}
-
-    async def exactly():
-        found.clear()
-        found.update(await findings(cluster, at))
-        return set(found) == set(codes)
-
-    try:
-        await eventually(exactly, interval=1.0)
-    except AssertionError:
-        pytest.fail(f"expected {codes}, found {found}")
-    assert all(each["Cause"] and each["Fix"] for listed in found.values() for each in listed)
-    return found[codes[0]] if codes else []
-
-
-async def put(cluster, path, body):
-    await cluster.call("s0", "PUT", f"/v1/{path}", body)
 
 
 async def register(cluster, name, *upstreams, status="passing"):
@@ -70,12 +38,6 @@ async def register(cluster, name, *upstreams, status="passing"):
     proxy = {"DestinationServiceName": name, "Upstreams": declared}
     sidecar = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
     await put(cluster, "catalog/register", node | {"Service": sidecar})
-
-
-async def intend(cluster, source, destination, action):
-    sources = [{"Name": source, "Action": action}]
-    entry = {"Kind": "service-intentions", "Name": destination, "Sources": sources}
-    await put(cluster, "config", entry)
 
 
 async def report(cluster, **fields):

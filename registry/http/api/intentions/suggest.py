@@ -21,6 +21,7 @@ from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.doctor.calls import Call
+from lictor.registry.doctor.containers import containers_in
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -126,6 +127,7 @@ def _pairs(usage: Usage) -> tuple[set[Pair], set[Pair]]:
     possible = {(it.source, name) for it in metered(declared) for name in it.targets}
     redirected = {(it.source, it.name) for it in declared} - possible
     registered = {it.service.name for it in usage.instances}
+    registered |= {it.service for it in containers_in(usage.instances)}
     seen |= {  # the figures are newer than the flows, but have a destination's declared name
         (it.source, it.destination)
         for it in metered(usage.edges)

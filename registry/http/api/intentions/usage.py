@@ -18,6 +18,7 @@ from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.compat import durations
 from lictor.registry.doctor import calls
 from lictor.registry.doctor.cluster import first_names
+from lictor.registry.doctor.containers import containers_in
 from lictor.registry.doctor.facts import is_healthy
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.errors import bad_request
@@ -75,11 +76,16 @@ class Usage:
         """As :meth:`flows`, but a caller whose TCP connections have closed uses today's protocol.
 
         Its recorded requests then stand for those connections. Without any, its paths are unknown.
+        But a connection to a container since its protocol was declared is one to another port.
         """
         flows, opened = list(self.flows()), self.open_connections()
         detailed, entries = {it.pair for it in flows if it.path}, calls.ListedEntries(self.entries)
+        containers = {it.service for it in containers_in(self.instances)}
         for flow in metered(flows):
             is_closed = flow.protocol == TCP and flow.pair not in opened
+            if is_closed and flow.destination in containers:
+                entry = entries.defaults(flow.destination) or entries.proxy_defaults()
+                is_closed = entry is not None and flow.modify_index < entry.modify_index
             protocol = protocol_of(entries, flow.destination) if is_closed else TCP
             if protocol == TCP or protocol not in PROTOCOLS:
                 yield flow

@@ -1,0 +1,119 @@
+"""Checks of the containers that a Docker sync has put into the mesh, which has all their ports."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from lictor.connect.intentions.match import WILDCARD, Rule, decide
+from lictor.connect.records import CONTAINER_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
+from lictor.registry.limits.budget import metered
+from lictor.registry.model.records import CheckServiceNode
+
+from .calls import PROXY
+from .cluster import first_names
+from .facts import Facts, Finding, error, known, warning
+from .mesh import require_all_proxies
+
+NOT_LISTENING: Final = (
+    "Let the program listen at that port, and not only on loopback, or correct the caller's port."
+)
+NOT_ADMITTED: Final = (
+    "If the port is in its label lictor.closed, or it has lictor.port: none, remove that or "
+    "correct the caller's port. Otherwise read the logs of the container and its sidecar."
+)
+
+
+class Container(NamedTuple):
+    """A container, as the registration of its sidecar describes it."""
+
+    name: str
+    node: str
+    service: str
+    sidecar: CheckServiceNode
+
+
+def containers_in(instances: Iterable[CheckServiceNode]) -> Iterator[Container]:
+    """The containers of the mesh. One that exposes no port has only its sidecar in the catalog."""
+    for each in metered(instances):
+        if each.service.kind == PROXY and (name := (each.service.meta or {}).get(CONTAINER_NAME)):
+            yield Container(name, each.node.name, each.service.proxy.destination_service_name, each)
+
+
+def failing_ports(facts: Facts) -> Iterator[Finding]:
+    """Calls to the ports of containers get through."""
+    by_id = {(it.node, it.sidecar.service.id): it for it in containers_in(known(facts.instances))}
+    errors: dict[tuple[str, str, int, bool], dict[str, str]] = defaultdict(dict)
+    for proxy in metered(known(facts.proxies)) if by_id else ():
+        for path in proxy.unreached or ():
+            called = by_id.get((proxy.node, path.proxy_id))
+            config = (called.sidecar.service.proxy.config or {}) if called else {}
+            if called and path.port != config.get("bind_port"):  # that stands for the declared port
+                is_own = path.proxy_id == proxy.proxy_id
+                errors[proxy.node, path.proxy_id, path.port, is_own][proxy.service] = path.error
+    for (node, proxy_id, port, is_own), by_caller in sorted(errors.items()):
+        called, why = by_id[node, proxy_id], first_names(list(set(by_caller.values())))
+        place = f"port {port} of the container {called.name} on {node}"
+        if is_own:
+            yield error(
+                called.service, f"the program accepts no calls at {place}: {why}", NOT_LISTENING
+            )
+        else:
+            callers = first_names(list(by_caller))
+            yield error(
+                called.service, f"calls from {callers} to {place} fail: {why}", NOT_ADMITTED
+            )
+    if by_id:
+        require_all_proxies(facts)
+
+
+def open_public_ports(facts: Facts) -> Iterator[Finding]:
+    """No public port of a container undoes a deny."""
+    containers = [it for it in containers_in(known(facts.instances)) if _ports(it, PUBLIC_PORTS)]
+    rules: dict[str, list[Rule]] = defaultdict(list)
+    for rule in metered(known(facts.intentions)) if containers else ():
+        rules[rule.destination.lower()].append(rule)
+    found: dict[tuple[str, str, str], list[str]] = defaultdict(list)
+    for each in containers:
+        own, ports = rules[each.service.lower()], _ports(each, PUBLIC_PORTS)
+        if strict := next(
+            (it for it in metered(own) if it.action == "deny" or it.permissions), None
+        ):
+            reason = f"the intention {strict.source} => {strict.destination}"
+        else:
+            reason = _general_deny(each.service, own + rules[WILDCARD], default=facts.default_allow)
+            ports = [it for it in ports if it not in _ports(each, PUBLISHED_PORTS)]  # no entrances
+        for port in ports if reason else ():
+            found[each.service, port, reason].append(each.name)
+    for (service, port, reason), names in sorted(found.items()):
+        yield warning(
+            service,
+            f"port {port} of {first_names(names)} is public, so any neighbor can call it, "
+            f"despite {reason}",
+            "Unless callers outside the mesh need the port, remove it from the label "
+            "lictor.public. Containers in the mesh reach it without that label, and so does the "
+            "host if the port is published on 127.0.0.1.",
+        )
+
+
+def _ports(container: Container, key: str) -> list[str]:
+    return [
+        it for it in (container.sidecar.service.meta or {}).get(key, "").split(",") if it.isdigit()
+    ]
+
+
+def _general_deny(service: str, rules: list[Rule], *, default: bool) -> str:
+    """The wildcard or default that denies some caller of ``service``; empty if none does."""
+    by_source: dict[str, list[Rule]] = defaultdict(list, {WILDCARD: []})
+    for each in metered(rules):
+        by_source[each.source].append(each)
+    for source, own in by_source.items():
+        both = own + by_source[WILDCARD]
+        verdict = decide(both, source=source, destination=service, default_allow=default)
+        if not verdict.allowed:
+            rule = verdict.rule
+            return (
+                f"the intention {rule.source} => {rule.destination}" if rule else "the default deny"
+            )
+    return ""
