@@ -297,6 +297,7 @@ interface Edge extends Figures {
   Destination: string;
   Denied: number;
   ByteRate?: number;
+  Recovered?: boolean;
 }
 
 interface ProtocolStatus {
@@ -344,6 +345,7 @@ interface Traffic {
 }
 
 interface TrafficFigures {
+  Recovered?: boolean;
   Subset?: string;
   Datacenter?: string;
   Protocol: string;

@@ -526,6 +526,16 @@ def mesh_of(pairs):
     return {"Window": 60.0, "Truncated": False, "Edges": edges}
 
 
+def test_a_pair_has_one_edge_and_the_outside_is_no_service(tab):
+    mesh = mesh_of([("web", "api"), ("web", "api"), ("web", "plaintext")])
+    mesh["Edges"][0] |= {"Protocol": "tcp", "Recovered": True}
+    tab.page.route("**/v1/lictor/traffic*", lambda route: route.fulfill(json=mesh))
+    tab.open("topology")
+    tab.shows("2 · 2", "Outside the mesh", "recovered")
+    expect(tab.main.locator(".diagram .label")).to_have_count(2)
+    expect(tab.main.locator(".diagram .label.bad")).to_have_count(0)
+
+
 OVERLAPS = """(elements) => {
   const boxes = elements.map((each) => each.getBoundingClientRect());
   const before = (a, b) => a.right <= b.left || a.bottom <= b.top;

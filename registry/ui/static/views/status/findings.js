@@ -22,7 +22,7 @@ export function servicesIn({ Code }, finding) {
   if (ends.length > 1) return ends.filter((name) => name !== "*");
   const entry = Subject.match(/^(?:service-\w+|\w+-gateway)\/(.+)/);
   if (entry) return [entry[1]];
-  return /^(service-|instance-(open|loopback)|protocol-|env-restart-)/.test(Code) ? [Subject] : [];
+  return /^(service-|container-|traffic-|instance-(open|loopback)|protocol-|env-restart-)/.test(Code) ? [Subject] : [];
 }
 
 /**

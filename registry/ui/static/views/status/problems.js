@@ -4,7 +4,7 @@ import { read } from "../../core/api.js";
 import { count, duration, number, percent, visible } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
-import { isTCP } from "../topology/traffic.js";
+import { isTCP, OUTSIDE } from "../topology/traffic.js";
 import { endsOf, isAboutUpstream } from "./findings.js";
 import { PROTOCOL_FINDING, protocolMark } from "./protocols.js";
 import { subsetName, versionOf } from "./release.js";
@@ -200,9 +200,9 @@ function causes({ kind, tone, isUpstream }, name, { targets, edges, deniedCaller
     const failing = edges.filter((it) => it.Source === name && it.Failures > it.Denied && successTone(it) !== "plain");
     return failing.map((edge) => ({
       tone: successTone(edge),
-      title: `Calls to ${edge.Destination} fail`,
+      title: edge.Destination === OUTSIDE ? "Calls outside the mesh fail" : `Calls to ${edge.Destination} fail`,
       cause: `${percent(edge.SuccessRate)} of ${count(edge.Requests, unitOf(edge))} succeeded in the last minute`,
-      link: open(edge.Destination),
+      link: edge.Destination === OUTSIDE ? undefined : open(edge.Destination),
       isFound: (it) => it.Subject === `${name} => ${edge.Destination}`,
     }));
   }

@@ -19,8 +19,8 @@ const SLOW_MARGIN = 0.1;
 /** Fewer requests have no meaningful P95. */
 const MIN_REQUESTS = 10;
 
-/** @param {{SuccessRate: number | null}} figures */
-export const successTone = ({ SuccessRate }) => toneOf({ SuccessRate, Denied: 0 });
+/** @param {{SuccessRate: number | null, Recovered?: boolean}} figures */
+export const successTone = ({ SuccessRate, Recovered }) => toneOf({ SuccessRate, Recovered, Denied: 0 });
 
 /** @param {{Protocol: string}} figures */
 export const unitOf = ({ Protocol }) => (Protocol === "tcp" ? "connection" : "request");

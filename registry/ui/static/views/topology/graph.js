@@ -4,7 +4,18 @@ import { canvas, diagram, edgePath, fitted, SMALL } from "../../components/diagr
 import { h, patch, svg } from "../../core/dom.js";
 import { byteRate, latency, number, percent, rate } from "../../core/format.js";
 import { columns, curve } from "../../core/layout.js";
-import { byImportance, byName, connections, isTCP, servicesOf, toneOf, total } from "./traffic.js";
+import {
+  byImportance,
+  byName,
+  byPair,
+  connections,
+  isTCP,
+  OUTSIDE,
+  servicesOf,
+  titleOf,
+  toneOf,
+  total,
+} from "./traffic.js";
 
 /** The most edges that are drawn with labels, and the most that the grid draws at all. */
 const MAX_LABELLED = 60;
@@ -37,6 +48,18 @@ function figuresOf(edge) {
     if (edge.P95 !== null) lines.push(`P95 ${latency(edge, "P95")}`);
   } else if (edge.Open) lines.push(`${number(edge.Open)} open`);
   if (edge.Denied) lines.push(`${number(edge.Denied)} denied`);
+  if (edge.Recovered) lines.push("recovered");
+  return lines;
+}
+
+/**
+ * The requests of a pair, then its connections.
+ * @param {Edge[]} pair
+ */
+function linesOf(pair) {
+  const requests = pair.filter((edge) => !isTCP(edge)).flatMap(figuresOf);
+  const others = pair.filter(isTCP).flatMap(figuresOf);
+  const lines = [...requests, ...others.map((line, at) => (requests.length && !at ? `TCP: ${line}` : line))];
   return lines.length ? lines : ["idle"];
 }
 
@@ -47,29 +70,30 @@ function figuresOf(edge) {
 export function graph(edges, style) {
   const names = servicesOf(edges);
   // The order decides ties in the layout, which must not change with the figures.
-  const drawn = byName(edges.filter((edge) => edge.Source !== edge.Destination));
+  const pairs = byPair(byName(edges.filter((edge) => edge.Source !== edge.Destination)));
+  const drawn = pairs.map(([worst]) => worst);
   if (drawn.length > MAX_LABELLED || names.length > MAX_LABELLED + 1) return grid(names, drawn, style);
 
   const incoming = Map.groupBy(edges, (edge) => edge.Destination);
   const outgoing = Map.groupBy(edges, (edge) => edge.Source);
   const boxes = names.map((name) => ({
     id: name,
-    title: name,
+    title: titleOf(name),
     detail:
       style.look(name).kind ||
       loadOf(incoming.get(name) ?? outgoing.get(name) ?? [], incoming.has(name) ? "in" : "out"),
     href: style.href(name),
     ...style.look(name),
-    rounded: isGateway(style.look(name)),
+    rounded: name === OUTSIDE || isGateway(style.look(name)),
     selected: name === style.selected,
     dimmed: style.dimmed(name),
   }));
-  const arrows = drawn.map((edge) => ({
-    from: edge.Source,
-    to: edge.Destination,
-    lines: figuresOf(edge),
-    tone: toneOf(edge),
-    dashed: edge.Denied > 0,
+  const arrows = pairs.map((pair) => ({
+    from: pair[0].Source,
+    to: pair[0].Destination,
+    lines: linesOf(pair),
+    tone: toneOf(pair[0]),
+    dashed: pair.some((edge) => edge.Denied > 0),
   }));
   return diagram("Services and their traffic", boxes, arrows);
 }
@@ -83,7 +107,7 @@ let pointed = "";
  * @param {Style} style
  */
 function grid(names, edges, style) {
-  const labels = new Map(names.map((name) => [name, fitted(name, SMALL, 140)]));
+  const labels = new Map(names.map((name) => [name, fitted(titleOf(name), SMALL, 140)]));
   const pill = { width: Math.ceil(Math.max(...[...labels.values()].map((label) => label.width))) + 25, height: 20 };
   const layout = columns(
     names,

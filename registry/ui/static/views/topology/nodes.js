@@ -46,7 +46,7 @@ function lookOf(row, resolver) {
   const main = figures?.Inbound ?? figures?.Outbound;
   const isSeenToWork = main?.Requests && !isTCP(main);
   return {
-    kind: jobs && !InstanceCount ? "job" : Kind.replace("-", " "),
+    kind: jobs && !InstanceCount && !figures?.Inbound ? "job" : Kind.replace("-", " "),
     tone: fault?.tone ?? (isSeenToWork ? "good" : "plain"),
     notes: notes.filter((each) => each.text),
   };

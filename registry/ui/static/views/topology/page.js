@@ -12,7 +12,7 @@ import { load, success } from "../status/header.js";
 import { protocolName, protocolsOf } from "../status/protocols.js";
 import { graph } from "./graph.js";
 import { liveMesh } from "./nodes.js";
-import { around, byImportance, isTCP, servicesOf, toneOf, total } from "./traffic.js";
+import { around, byImportance, byPair, isTCP, OUTSIDE, servicesOf, titleOf, toneOf, total } from "./traffic.js";
 
 /** @param {string} service */
 const focusOn = (service) => to(["topology"], { service });
@@ -40,10 +40,10 @@ function denied({ Denied, Source: source, Destination: destination }) {
 
 /** @type {Column<Edge>[]} */
 const COLUMNS = [
-  { name: "Source", cell: (edge) => link(edge.Source, focusOn(edge.Source)), sort: (edge) => edge.Source },
+  { name: "Source", cell: (edge) => link(titleOf(edge.Source), focusOn(edge.Source)), sort: (edge) => edge.Source },
   {
     name: "Destination",
-    cell: (edge) => link(edge.Destination, focusOn(edge.Destination)),
+    cell: (edge) => link(titleOf(edge.Destination), focusOn(edge.Destination)),
     sort: (edge) => edge.Destination,
   },
   { name: "Protocol", cell: (edge) => edge.Protocol },
@@ -91,22 +91,24 @@ function content({ Edges, Protocols, Window, Truncated }, look, focus) {
   );
   if (!edges.length) return noMatch("edges");
   const [sum, protocols] = [total(edges), protocolsOf({ Protocols })];
+  const services = servicesOf(edges).filter((name) => name !== OUTSIDE);
+  const lasting = total(edges.filter((edge) => !edge.Recovered));
   const rows = edges.map((edge) => ({ ...edge, Protocol: protocolName(edge, protocols.get(edge.Destination)) }));
   return [
     figures(
-      ["Services · edges", `${number(servicesOf(edges).length)} · ${number(edges.length)}`],
+      ["Services · edges", `${number(services.length)} · ${number(byPair(edges).length)}`],
       edges.every(isTCP) ? ["Open connections", number(sum.Open)] : ["Requests", rate(sum.Rate)],
-      ["Success", percent(sum.SuccessRate), toneOf({ ...sum, Denied: 0 })],
+      ["Success", percent(sum.SuccessRate), toneOf({ ...lasting, Denied: 0 })],
       [`Denied in ${Window} s`, number(sum.Denied), sum.Denied ? "bad" : "plain"],
     ),
     Truncated && notice("warn", "The mesh has more edges than the servers keep figures for, so some are missing."),
     graph(edges, {
-      href: (name) => (name === focus ? to(["services", name]) : focusOn(name)),
+      href: (name) => (name === focus && name !== OUTSIDE ? to(["services", name]) : focusOn(name)),
       look,
       dimmed: (name) => !found.has(name),
       selected: focus,
     }),
-    pagedTable(["edge", "edges"], COLUMNS, byImportance(rows)),
+    pagedTable(["row", "rows"], COLUMNS, byImportance(rows)),
   ];
 }
 
@@ -133,7 +135,7 @@ export function serviceTopology(signal, focus) {
 /** @type {View} */
 export function neighbours(signal, name) {
   return liveMesh(signal, sources.edgesOf(name), ({ Edges, isFiltered }, look) => {
-    const href = (/** @type {string} */ other) => to(["services", other]);
+    const href = (/** @type {string} */ other) => (other === OUTSIDE ? focusOn(other) : to(["services", other]));
     const style = { href, look, dimmed: () => false, selected: name };
     const parts = [
       Edges.length > 0 && h("div", { class: "stack tight bounded" }, graph(Edges, style)),
@@ -150,10 +152,10 @@ export function topology(signal) {
     "The last minute, as the proxies report it. For TCP, they see connections and bytes, and the times are those to connect.";
   return [
     focus
-      ? heading(focus, {
+      ? heading(titleOf(focus), {
           parents: [["Topology", to(["topology"])]],
           summary,
-          actions: linkButton("Open service", to(["services", focus])),
+          actions: focus !== OUTSIDE && linkButton("Open service", to(["services", focus])),
         })
       : heading("Topology", { summary }),
     serviceTopology(signal, focus),

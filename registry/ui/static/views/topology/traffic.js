@@ -6,11 +6,25 @@ import { naturally, number, rate } from "../../core/format.js";
 const DEGRADED = 0.99;
 const FAILING = 0.9;
 
+/** What the figures call the other end of a connection without mutual TLS. It is no service. */
+export const OUTSIDE = "plaintext";
+
+/** @param {string} name */
+export const titleOf = (name) => (name === OUTSIDE ? "Outside the mesh" : name);
+
 /**
- * @param {{Denied: number, SuccessRate: number | null}} edge
+ * The figures of each pair of services, which may have both requests and connections. The worse come first.
+ * @param {Edge[]} edges
+ */
+export const byPair = (edges) =>
+  [...Map.groupBy(edges, (edge) => JSON.stringify([edge.Source, edge.Destination])).values()].map(byImportance);
+
+/**
+ * @param {{Denied: number, SuccessRate: number | null, Recovered?: boolean}} edge
  * @returns {Tone}
  */
-export function toneOf({ Denied, SuccessRate }) {
+export function toneOf({ Denied, SuccessRate, Recovered }) {
+  if (Recovered) return "plain";
   if (Denied || (SuccessRate ?? 1) < FAILING) return "bad";
   return (SuccessRate ?? 1) < DEGRADED ? "warn" : "plain";
 }
