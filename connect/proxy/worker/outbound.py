@@ -146,7 +146,9 @@ class Outbound:
         else:
             selector.ready(self._endpoint)
         self._latency = self._io.now - self._begun
-        self.open_route = self._count("ok", self._account.opened())
+        route = self._count("ok", self._account.opened())
+        # no route moves a connection to another port, so a rollout must not wait for it
+        self.open_route = None if self._account.is_other_port else route
         self._relay = self._account.relay = Relay(
             self._state.batch,
             PlainStream(self._app),

@@ -82,3 +82,11 @@ def test_a_port_is_reported_while_calls_to_it_keep_failing(world):
     assert failing(world) == [(CACHE.host, 9090)]
     world.pass_time(60)
     assert failing(world) == []
+
+
+def test_an_open_connection_to_another_port_belongs_to_no_route(world):
+    callers = world.sidecar(CACHE, authority().leaf(uri("cache")))
+    call_cache(world)
+    callers[0].pump()
+    assert edges(world) == {("db", "tcp"): (1, 0, 0, 1, 0)}
+    assert not any(each.open for each in world.counted[-1].routes.rows)
