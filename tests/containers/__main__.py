@@ -11,15 +11,17 @@ import tempfile
 from pathlib import Path
 
 from bench.docker_mesh import MeshBench
-from support.soak import cannot_run
+from support.soak import SEED, cannot_run
 
-from containers import engine, image, patterns
+from containers import comparison, engine, image, packaged, patterns
 from containers.example import ExampleStory
+from containers.generated import Generated
 from containers.labels import LabelsStory
 from containers.mesh import MeshStory, SecuredMeshStory
 from containers.outages import OutagesStory
 from containers.rebuilds import RebuildsStory
 from containers.secured import SecuredStory
+from containers.servers import Servers
 from containers.setups import RemappedStory, SetupsStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
@@ -40,6 +42,23 @@ STORIES = {
     "two-hosts": TwoHostsStory,
     "labels": LabelsStory,
 }
+COMPARISONS = ("generated", "servers")
+
+
+def play_all(arguments: argparse.Namespace, build_arguments: dict[str, str], steps: Steps) -> None:
+    """Play what ``--only`` names, or else everything."""
+    steps.note(engine.describe())
+    for name in [arguments.only] if arguments.only else [*STORIES, *COMPARISONS, "patterns"]:
+        if story := (STORIES | {"bench": MeshBench}).get(name):
+            play(story, build_arguments, steps)
+        elif name == "generated":
+            comparison.compare(list(map(Generated, arguments.seeds)), build_arguments, steps)
+        elif name == "servers":
+            packaged.build(steps)
+            comparison.compare([Servers()], build_arguments, steps)
+        else:
+            names = patterns.PATTERNS if name == "patterns" else [name]
+            patterns.play(names, build_arguments, steps)
 
 
 def main() -> int:
@@ -48,7 +67,7 @@ def main() -> int:
     parser.add_argument("--own", action="store_true", help="an engine of our own in any case")
     parser.add_argument(
         "--only",
-        choices=[*STORIES, "bench", "patterns", *patterns.PATTERNS],
+        choices=[*STORIES, *COMPARISONS, "bench", "patterns", *patterns.PATTERNS],
         help="one of the compose files, or all patterns in consul_style/",
     )
     parser.add_argument(
@@ -56,19 +75,13 @@ def main() -> int:
     )
     parser.add_argument("--keep", type=Path, help="a folder that keeps the images between runs")
     parser.add_argument("--by-hand", action="store_true", help="only start an engine, and wait")
+    parser.add_argument(
+        "--seeds", type=int, nargs="+", default=[2 * SEED, 2 * SEED + 1], help="for generated"
+    )
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     is_own = arguments.own or arguments.engine or arguments.keep or arguments.by_hand
     steps = Steps()
-
-    def play_all(build_arguments: dict[str, str]) -> None:
-        steps.note(engine.describe())
-        for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
-            if story := (STORIES | {"bench": MeshBench}).get(name):
-                play(story, build_arguments, steps)
-            else:
-                names = patterns.PATTERNS if name == "patterns" else [name]
-                patterns.play(names, build_arguments, steps)
 
     try:
         if arguments.within:
@@ -76,16 +89,20 @@ def main() -> int:
                 build_arguments = image.brought_along(steps)
                 if arguments.by_hand:
                     image.take_usual_names()
+                    if arguments.only == "servers":
+                        packaged.build(steps)
                     engine.serve(arguments.within)
                 else:
-                    play_all(build_arguments)
+                    play_all(arguments, build_arguments, steps)
         elif not is_own and engine.runs():
-            play_all(image.from_anywhere(steps))
+            play_all(arguments, image.from_anywhere(steps), steps)
         elif missing := engine.missing():
             cannot_run(f"No container engine runs or can be started: {'; '.join(missing)}")
         else:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)
+            if arguments.only == "servers" or not (arguments.only or arguments.by_hand):
+                packaged.fetch(steps)
             with tempfile.TemporaryDirectory(prefix="lictor-compose-") as temporary:
                 directory = (arguments.keep or Path(temporary)).resolve()
                 directory.mkdir(parents=True, exist_ok=True)

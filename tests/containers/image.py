@@ -60,8 +60,8 @@ def from_anywhere(steps: Steps) -> dict[str, str]:
 
 def fetch(steps: Steps) -> None:
     """Bring the base system and the wheels into the cache."""
-    _cache().mkdir(parents=True, exist_ok=True)
-    if not _system().exists():
+    cache().mkdir(parents=True, exist_ok=True)
+    if not system().exists():
         with steps(f"Debian {RELEASE} with Python {PYTHON}, once"):
             _make_system()
     if _wheels().exists():
@@ -80,11 +80,11 @@ def fetch(steps: Steps) -> None:
 
 def brought_along(steps: Steps) -> dict[str, str]:
     """Load what :func:`fetch` brought; return the build arguments that make use of it."""
-    bare = f"{OWN}:{_system().stem}"
+    bare = f"{OWN}:{system().stem}"
     with steps("The base image"):
         if not works("docker", "image", "inspect", bare, seconds=PULL_SECONDS):
             path = "ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
-            run("docker", "import", "-c", path, _system(), bare, seconds=MAKE_SECONDS)
+            run("docker", "import", "-c", path, system(), bare, seconds=MAKE_SECONDS)
         pip = f"COPY . {WHEELS}\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}"
         build(OWN, f"FROM {bare}\n{pip}", "--file=-", _wheels())
         for name, instructions in STOCK.items():
@@ -111,17 +111,19 @@ def build(tag: str, dockerfile: str, *context: str | Path) -> None:
     )
 
 
-def _cache() -> Path:
+def cache() -> Path:
+    """The folder that keeps what was fetched."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "lictor-compose"
 
 
-def _system() -> Path:
-    return _cache() / f"{RELEASE}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
+def system() -> Path:
+    """The archive of the base system."""
+    return cache() / f"{RELEASE}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
 
 
 def _wheels() -> Path:
     wanted = repr((PYTHON, _requirements(), (REPOSITORY / "requirements.lock").read_text()))
-    return _cache() / f"wheels-{zlib.crc32(wanted.encode()):08x}"
+    return cache() / f"wheels-{zlib.crc32(wanted.encode()):08x}"
 
 
 def _requirements() -> list[str]:
@@ -146,9 +148,9 @@ def _make_system() -> None:
             (root / "usr/local/bin" / name).symlink_to(f"/usr/bin/{target}")
         # it is a container's only Python, as in the image that this one stands for
         (root / f"usr/lib/python{PYTHON}/EXTERNALLY-MANAGED").unlink()
-        unfinished = _system().with_suffix(".part")
+        unfinished = system().with_suffix(".part")
         run("tar", "--one-file-system", "-C", root, "-cf", unfinished, ".", seconds=MAKE_SECONDS)
-        unfinished.rename(_system())
+        unfinished.rename(system())
 
 
 def _mirror() -> str:
