@@ -111,7 +111,7 @@ class PeerTransport:
         self._dialer = Dialer(runtime, greeter, self._arrivals.refusals, self._streams)
         self._tasks = TaskSet()
         self._closed = False
-        self._moves = Moves(self._configuration, self._address_of, self._probe)
+        self._moves = Moves(self._configuration, self._address_of, self._probe, runtime.clock.now)
         self._locating: set[int] = set()
 
     # -- life ----------------------------------------------------------------------------------

@@ -663,8 +663,9 @@ class Pool:
                 log.warning(
                     "member name conflict",
                     member=event.name,
-                    address=event.held,
-                    claimed=event.claimed,
+                    address="{}:{}".format(*event.held),
+                    claimed="{}:{}".format(*event.claimed),
+                    advice="if both agents run, stop the one that is a copy, or rename it",
                 )
             case _:
                 pass

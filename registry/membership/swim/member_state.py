@@ -89,6 +89,7 @@ class MemberStates:
             listener=audience,
             accept=self._accept_alive,
             refute=refute,
+            is_name_free=self._is_name_free,
         )
         self.leaving = False
         """Whether we are leaving, and so no longer refute."""

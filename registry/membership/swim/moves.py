@@ -7,6 +7,8 @@ Invariants
     M1  A member keeps its address while it answers there, directly or through other members.
     M2  A claim with no higher incarnation counts only if the member answers at the claimed address.
     M3  The local member outbids a claim on its name once, so that two clones do not compete.
+    M4  An address that answered beside the member's own is a clone's. Like another node, it gets
+        the name only once that is free, and not during a pause or a restart of the original.
 """
 
 from __future__ import annotations
@@ -29,6 +31,8 @@ from .prober import AddressCheck, Prober
 MIN_CHECK_TIME: Final = 1.0
 """Seconds that a member has to answer at its address, or else ``probe_timeout``."""
 
+MAX_CLONES: Final = 4
+"""Clones that are remembered for one member."""
 MAX_CLAIMS: Final = 1024
 """Claims that are checked at the same time."""
 
@@ -66,7 +70,9 @@ class Moves:
         listener: ConflictListener,
         accept: Callable[[Peer, Alive, Address, float], None],
         refute: Callable[[int], None],
+        is_name_free: Callable[[Peer, float], bool],
     ) -> None:
+        self._is_name_free = is_name_free
         self._check_time = max(MIN_CHECK_TIME, config.probe_timeout)
         self._own = own
         self._peers = peers
@@ -112,9 +118,16 @@ class Moves:
             return  # it was forgotten or has moved meanwhile
         if not claim.claimed.is_answered and claim.alive.incarnation <= peer.incarnation:
             return  # M2
-        if claim.held.is_answered:  # M1
+        is_new = address not in (*peer.clones, peer.former)
+        if is_new and claim.held.is_answered and claim.claimed.is_answered:
+            peer.clones = (address, *peer.clones)[:MAX_CLONES]
+            self._outbox.broadcast(peer.name, claim.alive)  # so that every member finds the clone
+        is_clone = address in peer.clones and not self._is_name_free(peer, now)  # M4
+        if claim.held.is_answered or is_clone:  # M1
             self._listener.conflicted(peer, address, now=now)
         else:
+            peer.clones = tuple(each for each in peer.clones if each != address)
+            peer.former = peer.address
             self._accept(peer, claim.alive, address, now)
 
     def _conclude_own(self, claim: _Claim, now: float) -> None:

@@ -44,6 +44,10 @@ class Peer:
     """The suspicion timer, which declares it dead."""
     relayed_claim: int = 0
     """The incarnation of the newest claim of another address that was passed on."""
+    clones: tuple[Address, ...] = ()
+    """The addresses at which it has answered at the same time as at its own."""
+    former: Address | None = None
+    """The address that it has moved from. An original may return there."""
 
     @property
     def gone(self) -> bool:

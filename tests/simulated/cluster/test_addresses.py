@@ -214,6 +214,28 @@ async def test_a_clone_does_not_take_over_from_a_live_original(cluster, world, n
     assert await cluster.is_ready(name)
 
 
+@pytest.mark.parametrize("name", ["s1", "c"])
+@pytest.mark.parametrize("absence", ["pause", "restart"])
+@simulated(3)
+async def test_a_refused_clone_stays_out_while_the_original_is_away(cluster, world, name, absence):
+    await add_clients(cluster, "c")
+    await cluster.clone(name, "copy")
+    await asyncio.sleep(40.0)
+    if absence == "pause":
+        world.partition([name])
+    else:
+        cluster.crash(name)
+    for _ in range(20):
+        await asyncio.sleep(1.0)
+        assert not await cluster.is_ready("copy")
+    world.heal()
+    if absence == "restart":
+        await cluster.start(name)
+    await cluster.until_ready(name)
+    await stays(cluster, name, at=name, seconds=40)
+    assert not await cluster.is_ready("copy")
+
+
 @simulated(3)
 async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, world):
     await cluster.until_ready()
