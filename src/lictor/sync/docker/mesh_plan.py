@@ -125,7 +125,8 @@ class Sidecars:
         opened = {*public, *map(Port, settings.for_host)}
         for port, protocol in sorted({*mesh_labels.published_ports(container)} - opened):
             reason = f"its published port {port}/{protocol} is closed: add it to {labels.PUBLIC}"
-            self.problems.append(Problem(container.name, f"{reason}, or do not publish it"))
+            other = ", or publish it only on 127.0.0.1" if protocol == "tcp" else ""
+            self.problems.append(Problem(container.name, f"{reason} to open it to all{other}"))
 
     def _refuse(self, container: Container, reason: str) -> None:
         self.problems.append(Problem(container.name, reason))
