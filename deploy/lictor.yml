@@ -31,7 +31,7 @@ services:
       test: [CMD, python3, -IS, /usr/src/lictor/deploy/mesh-ready.py]
       interval: 5s
       retries: 1
-      start_period: 90s
+      start_period: 60s
 
 networks:
   admin-lictor:

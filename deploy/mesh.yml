@@ -34,7 +34,7 @@ services:
       test: [CMD, python3, -IS, /usr/src/lictor/deploy/mesh-ready.py]
       interval: 5s
       retries: 1
-      start_period: 90s
+      start_period: 60s
     depends_on: [lictor]
 
 networks:
