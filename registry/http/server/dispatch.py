@@ -45,7 +45,7 @@ from .encode import Streamed
 from .headers import BadRequest
 from .metrics import HTTPMetrics
 from .reads import ReadRunner
-from .resolve import RouteResolver, unsupported_method
+from .resolve import READY, RouteResolver, probe_route, unsupported_method
 from .responder import LARGE_RESPONSE, Present, Responder
 from .response_cache import MAX_KEY, ResponseCache
 from .work import Pending, Work, finished, through_stages
@@ -107,7 +107,9 @@ class Dispatcher:
             BadRequest: the target is malformed.
         """
         if self.refusal is not None:
-            return self._encoder.wire(sent, self.refusal)
+            is_probe = sent.target.partition("?")[0] == READY
+            reply = Reply(503, self.refusal.body) if is_probe else self.refusal
+            return self._encoder.wire(sent, reply)
         cache = self._cache
         if sent.target in cache.targets and (found := cache.find(sent)) is not None:
             if not isinstance(found, Wire):
@@ -142,7 +144,7 @@ class Dispatcher:
                 return self._refuse(sent, match, parsed)
             match, query = parsed
             token, pretty = query.get("token") or token, pretty or "pretty" in query.names
-        route = match.endpoint.methods.get(method)
+        route = match.endpoint.methods.get(method) or probe_route(method, path, match)
         if route is None:
             return self._refuse(sent, match, unsupported_method(method, match), pretty=pretty)
         secret = ""

@@ -31,13 +31,14 @@ from lictor.registry.http.routing.errors import StatusError, unknown_path
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.outcomes import JSON, Reply
-from lictor.registry.http.routing.routes import Match, Router
+from lictor.registry.http.routing.routes import Match, Route, Router
 from lictor.registry.http.routing.web_ui import has_prefix, page, root_of
 from lictor.registry.limits import input_limits
 
 from .headers import BadRequest
 
 FRONT_PAGE: Final = Reply(200, b"Consul Agent")
+READY: Final = "/v1/lictor/ready"
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 MAX_PATH: Final = input_limits.PATH.maximum
 
@@ -171,6 +172,11 @@ class RouteResolver:
         except ValueError:
             return False
         return any(address in network for network in self._writers)
+
+
+def probe_route(method: str, path: str, match: Match) -> Route | None:
+    """The route that answers a readiness probe with HEAD, or with OPTIONS as HAProxy's does."""
+    return match.endpoint.methods["GET"] if path == READY and method in READING else None
 
 
 def unsupported_method(method: str, match: Match) -> Reply:

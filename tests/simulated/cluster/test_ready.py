@@ -34,9 +34,11 @@ async def test_no_agent_is_ready_without_a_leader(cluster):
     await cluster.start_client()
     await asyncio.sleep(10.0)
     assert not any([await cluster.is_ready("s0"), await cluster.is_ready("c")])
+    assert await cluster.status("s0", "OPTIONS", "/v1/lictor/ready") == 503
     await cluster.start("s1")
     await cluster.start("s2")
     await cluster.until_ready(within=10.0)
+    assert await cluster.status("s0", "OPTIONS", "/v1/lictor/ready") == 200
     cluster.crash("s1", "s2")
     await until_unready(cluster, "s0", within=3.0)
     await until_unready(cluster, "c", within=10.0)
