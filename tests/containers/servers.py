@@ -26,7 +26,7 @@ PORTS = {
     "nginx-1": (80,),
 }
 ENTRANCES = {("traefik-1", 80), ("nginx-1", 80)}
-SILENT_PORTS = {4369, 5432, 25672}
+SILENT_PORTS = {4369, 5432, 5672, 25672}
 """Their servers do not answer an HTTP request, so only a connection that stays open shows them."""
 DENY_SECONDS = 30.0
 CURL = ("curl", "--silent", "--show-error", "--max-time", "10")
