@@ -151,6 +151,7 @@ READ_A_TEXT = {
     "registry/snapshots/archive.py",  # of zlib and msgspec
     "registry/server/ca/vault.py",  # of Vault, which sends no code
     "registry/limits/rate_limits.py",  # the seconds for Retry-After
+    "cli/commands/install/readiness.py",  # of the ready route, whose reasons have no codes
 }
 
 

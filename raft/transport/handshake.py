@@ -42,6 +42,8 @@ ACCEPTS: Final = "accepts"
 
 OTHER_CLUSTER_ID: Final = "the cluster IDs differ"
 """The reason of a refusal, by which the peer recognizes it."""
+NOT_MOVED: Final = "this member has not moved"
+"""The start of the refusal of a clone."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -176,6 +178,7 @@ class OutboundHandshake:
         handshake = self._handshake
         if isinstance(control, Refused):
             reason = Reason.CLUSTER if control.reason == OTHER_CLUSTER_ID else Reason.NOT_READY
+            reason = Reason.WRONG_IDENTITY if control.reason.startswith(NOT_MOVED) else reason
             raise Rejected(reason, f"refused: {control.reason[:NAME_LIMIT]}")
         if isinstance(control, Challenge) and not self._verified:
             if handshake.keys is None:

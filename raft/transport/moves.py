@@ -20,8 +20,7 @@ from typing import Final
 
 from lictor.raft.membership import Configuration
 
-NOT_MOVED: Final = "this member has not moved"
-"""The start of a refusal, by which the peer recognizes it."""
+from .handshake import NOT_MOVED
 
 CLONE_PROOF: Final = 1.0
 """Seconds for which two addresses must both be in use. A restart can overlap for a moment."""

@@ -44,7 +44,7 @@ from .frames import (
 )
 from .handshake import Handshake, Rejected
 from .interfaces import ClusterMember, ConfiguredMember, Receiver
-from .moves import NOT_MOVED, Moves
+from .moves import Moves
 from .send_queue import SendQueue
 from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
 from .stream import Frames, Stream
@@ -305,7 +305,7 @@ class PeerTransport:
         try:
             stream = await self._dialer.open(address, opening, lost, on_frames)
         except Rejected as error:
-            if NOT_MOVED in str(error):
+            if error.reason is Reason.WRONG_IDENTITY:
                 self._moves.refused_by.add(peer)
             return None
         except OSError as error:

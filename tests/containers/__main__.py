@@ -46,9 +46,9 @@ COMPARISONS = ("generated", "servers")
 
 
 def play_all(arguments: argparse.Namespace, build_arguments: dict[str, str], steps: Steps) -> None:
-    """Play what ``--only`` names, or else everything."""
+    """Play what ``--only`` names, or else everything but the comparisons."""
     steps.note(engine.describe())
-    for name in [arguments.only] if arguments.only else [*STORIES, *COMPARISONS, "patterns"]:
+    for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
         if story := (STORIES | {"bench": MeshBench}).get(name):
             play(story, build_arguments, steps)
         elif name == "generated":
@@ -101,7 +101,7 @@ def main() -> int:
         else:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)
-            if arguments.only == "servers" or not (arguments.only or arguments.by_hand):
+            if arguments.only == "servers":
                 packaged.fetch(steps)
             with tempfile.TemporaryDirectory(prefix="lictor-compose-") as temporary:
                 directory = (arguments.keep or Path(temporary)).resolve()

@@ -13,6 +13,7 @@ SUITE = "-m long_runs.suite"
 SERIAL = "--timeout 900 --cpu-times=20"
 PARALLEL = f"{SERIAL} -n 3 --dist loadfile --no-loadscope-reorder"
 DATACENTERS = "-m soak.upgrade_datacenters"
+STACKS = "-m containers --own --only"
 MIGRATION = "-m soak.migration --dwell"
 NEMESIS = "-m support.nemesis --seed {seed} --thorough"
 HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
@@ -56,6 +57,10 @@ RELEASE_CHECK = [
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
     light("from-consul", 420, "-m soak.hosts.from_consul", HOSTS_WITH_CONSUL, limit=2700),
+    light("stacks-generated", 400, f"{STACKS} generated", "root", limit=2700),
+    light(
+        "stacks-servers", 300, "-m containers --own --only servers", "micromamba root", limit=2700
+    ),
     light("links", 550, "-m soak.links", "envoy iproute2"),
     light(
         "automation",

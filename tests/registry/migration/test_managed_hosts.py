@@ -19,7 +19,8 @@ def managed():
 def test_a_plan_names_the_hosts_that_cannot_enroll_under_their_names():
     names = ("web-1", "web.example.com", "DB", "Server")
     hosts = [MigratingHost(name=it, address="", server=it == "Server", alive=True) for it in names]
-    target, survey = SimpleNamespace(quota_bytes=0), SimpleNamespace(hosts=hosts)
+    agents = {"Server": SimpleNamespace(config=SimpleNamespace(version="1.8.7"))}
+    target, survey = SimpleNamespace(quota_bytes=0), SimpleNamespace(hosts=hosts, agents=agents)
     for state, expected in ((managed().state, ["web.example.com", "DB"]), (State(), [])):
         warnings = " ".join(import_warnings(target, survey, state, State()))
         assert [name for name in names if name in warnings] == expected

@@ -172,8 +172,8 @@ def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> Non
             outcome = _fall_back(consul, config, timeout)
         raise Failure(failure.message, *failure.details, *outcome) from error
     if is_first_start:
-        folders = join([*consul.config_paths, str(CONFIG)])
-        echo(f"To check this agent's settings after a change: lictor validate {folders}")
+        command = join(["lictor", "validate", *consul.config_paths, str(CONFIG)])
+        echo(f"To check this agent's settings after a change: {command}")
     if live and not consul.is_finished:
         echo(
             "Move the next host when `lictor migrate status` succeeds.",
