@@ -15,16 +15,22 @@ from msgspec.structs import replace
 from lictor.connect.ca.spiffe import ServiceIdentity
 
 from .agent_api import AgentFailure
-from .snapshot import TCP, Address, Cluster, Ejection, Endpoint, Neighbor, Snapshot, Upstream
+from .snapshot import (
+    PATIENT_TIMEOUT,
+    TCP,
+    Address,
+    Cluster,
+    Ejection,
+    Endpoint,
+    Neighbor,
+    Upstream,
+)
 
 NEIGHBORS: Final = "lictor_neighbors_json"
 INBOUND_PORT: Final = "lictor_inbound_port"
 OWN_ADDRESSES: Final = "lictor_container_addresses"
 """The keys in the ``Config`` of a container's sidecar. The built-in proxy gets its neighbors
 directly, which spares the catalog those writes."""
-
-PATIENT_TIMEOUT: Final = 20.0
-"""Seconds to connect to a container that no other can replace: its sidecar may be starting."""
 
 
 class Neighbors(Struct, frozen=True):
@@ -83,14 +89,6 @@ class Neighbors(Struct, frozen=True):
             for each in cluster.endpoints
         )
         return replace(cluster, endpoints=tuple(sorted(endpoints, key=lambda each: each.key)))
-
-
-def containers_by_host(snapshot: Snapshot) -> dict[str, str]:
-    """The proxy ID of each neighbor and of the sidecar's own container, by their addresses."""
-    others = (one for upstream in snapshot.upstreams for one in upstream.containers)
-    own = snapshot.container.addresses if snapshot.container else ()
-    found = {host: one.proxy_id for one in others for host in one.hosts}
-    return found | dict.fromkeys(own, snapshot.proxy_id)
 
 
 def is_routed(upstream: Upstream) -> bool:

@@ -49,6 +49,9 @@ PERMISSIVE: Final = "permissive"
 OUTBOUND_PORT: Final = 15001
 """The default port of a transparent proxy's outbound listener."""
 
+PATIENT_TIMEOUT: Final = 20.0
+"""Seconds to connect to a container that no other can replace: its sidecar may be starting."""
+
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Base class of the snapshot's structs."""
@@ -400,3 +403,11 @@ class Snapshot(Part, frozen=True):
     def trust_domains(self) -> tuple[str, ...]:
         """All whose services are accepted, in an order that a switch between them leaves alone."""
         return tuple(sorted({self.trust_domain, *self.other_trust_domains}))
+
+
+def containers_by_host(snapshot: Snapshot) -> dict[str, str]:
+    """The proxy ID of each neighbor and of the sidecar's own container, by their addresses."""
+    others = (one for upstream in snapshot.upstreams for one in upstream.containers)
+    own = snapshot.container.addresses if snapshot.container else ()
+    found = {host: one.proxy_id for one in others for host in one.hosts}
+    return found | dict.fromkeys(own, snapshot.proxy_id)

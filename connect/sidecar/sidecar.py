@@ -33,8 +33,7 @@ from lictor.connect.proxycfg.agent_api import (
     AgentRefusal,
     credential_of,
 )
-from lictor.connect.proxycfg.neighbors import containers_by_host
-from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
+from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot, containers_by_host
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.traffic.tap_forwarder import TapForwarder
 from lictor.connect.traffic.telemetry import (

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
-from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
 from lictor.connect.proxycfg.snapshot import (
     HTTP,
     HTTP2,
+    PATIENT_TIMEOUT,
     TCP,
     Address,
     Cluster,

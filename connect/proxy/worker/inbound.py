@@ -21,8 +21,7 @@ from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
 from lictor.connect.proxy.tls.client_hello import HANDSHAKE
 from lictor.connect.proxy.tls.contexts import BadPeer, error_text, failed, identity_of
-from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
-from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, Address
+from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, PATIENT_TIMEOUT, Address
 
 from .plaintext import Plaintext, Refusal
 

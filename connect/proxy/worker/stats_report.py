@@ -16,8 +16,7 @@ from lictor.connect.proxy.policy.upstream import EndpointSelector
 from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import EJECTED, OPEN_REQUESTS, Report, Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
-from lictor.connect.proxycfg.neighbors import containers_by_host
-from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.snapshot import Address, containers_by_host
 
 from .outbound import Outbound
 

@@ -9,8 +9,15 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.discovery.traffic_entries import HTTPMatch
-from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
-from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Address, Policy, Public, Snapshot
+from lictor.connect.proxycfg.snapshot import (
+    PATIENT_TIMEOUT,
+    PERMISSIVE,
+    TCP,
+    Address,
+    Policy,
+    Public,
+    Snapshot,
+)
 from lictor.connect.xds.resource import (
     CLUSTER,
     JSON,

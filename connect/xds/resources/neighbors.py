@@ -14,8 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
-from lictor.connect.proxycfg.neighbors import PATIENT_TIMEOUT
-from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Upstream
+from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT, Address, Cluster, Ejection, Upstream
 from lictor.connect.xds.resource import JSON, LISTENER, TYPE_PREFIX, Built, Definition
 
 from . import host_names, transparent
