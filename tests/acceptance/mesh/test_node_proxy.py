@@ -249,6 +249,11 @@ def test_a_flood_of_connections_leaves_descriptors_for_the_others(agent, app, tm
             wait_for_more("exchanges", results, 200)
 
 
+def connections_to(agent):
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+    return {row[1] for row in rows if row[2:4] == [f"0100007F:{agent.ports.http:04X}", "01"]}
+
+
 def test_a_hundred_services_stay_within_the_agents_connection_limit(agent, app, tmp_path):
     names = [f"s{number}" for number in range(100)]
     ports = {name: free_port() for name in names}
@@ -261,9 +266,10 @@ def test_a_hundred_services_stay_within_the_agents_connection_limit(agent, app, 
             assert echoes(connected)
             intend(agent, "s98", "s99", "deny")
             assert ends(connected)
-        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-        to_agent = [row for row in rows if row[2:4] == [f"0100007F:{agent.ports.http:04X}", "01"]]
-        assert 64 < len(to_agent) <= 128
+        # One reading of the table can have both a connection and the one that replaced it.
+        first, second = connections_to(agent), connections_to(agent)
+        assert len(first) > 64
+        assert len(first & second) <= 128
         assert "ERROR" not in proxy.log_path.read_text()
 
 
