@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, closing
 from itertools import product
 from pathlib import Path
@@ -23,12 +24,14 @@ ROUNDS = 9
 CALLS = {"request": 4000, "connection": 300}
 PROTOCOLS = "tcp", "http"
 SERVER = """
-import socket
-server = socket.create_server(("", 80))
-while True:
-    with server.accept()[0] as one:
+import socket, threading
+def serve(one):
+    with one:
         while one.recv(4096):
             one.sendall(b"HTTP/1.1 200 OK\\r\\nContent-Length: 2\\r\\n\\r\\nok")
+server = socket.create_server(("", 80))
+while True:
+    threading.Thread(target=serve, args=[server.accept()[0]]).start()
 """
 CALLER = """
 import socket, sys
@@ -85,7 +88,7 @@ def main(images):
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         projects = [start(*each, folder, stack) for each in enumerate(images)]
         api = stack.enter_context(closing(APIClient(**kwargs_from_env())))
-        run("sleep", "30", seconds=60)  # the sidecars start, and learn the protocols
+        time.sleep(20)  # the sidecars start, and learn the protocols
         for protocol, kind in product(PROTOCOLS, CALLS):
             rounds = [[cpu_time(api, it, protocol, kind) for it in projects] for _ in range(ROUNDS)]
             medians = [median(each) for each in zip(*rounds, strict=True)]
