@@ -315,7 +315,9 @@ def container_sources(user: int, sidecar_port: int, addresses: Sequence[str]) ->
     return _replaced_table(
         "lictor-sources",
         output_filter=[
-            f"ct status snat ct direction reply meta l4proto tcp meta skuid {user} drop"
+            # two redirected calls from one port clash, so the kernel changes the source of one
+            "ct status dnat accept",
+            f"ct status snat ct direction reply meta l4proto tcp meta skuid {user} drop",
         ],
         postrouting_nat=[
             "oif != lo accept",

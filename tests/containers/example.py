@@ -38,6 +38,18 @@ print("connected", flush=True)
 redis.recv(1)
 """
 """It exits if its first connection fails, or ends."""
+SAME_PORT = """
+import socket
+calls = [socket.socket() for _ in "ab"]
+for one, target in zip(calls, [("redis", 6379), ("nginx", 80)]):
+    one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    one.bind(("", 20000))
+    one.settimeout(10)
+    one.connect(target)
+    one.sendall(b"PING\\r\\n\\r\\n")
+    assert one.recv(99)
+"""
+"""The kernel also chooses one source port for calls to different addresses."""
 
 
 class ExampleStory(Story):
@@ -81,6 +93,8 @@ class ExampleStory(Story):
 
     def resolve(self) -> None:
         """The sidecar answers."""
+        with self.steps("two calls from one source port"):
+            self.stack.execute("api", "python3", "-c", SAME_PORT)
         with self.steps("containers resolve .consul"):
             name = "redis.service.consul"
             call = HOLD.replace('"redis"', repr(name)).removesuffix("redis.recv(1)\n")
