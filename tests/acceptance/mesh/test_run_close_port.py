@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import select
 import signal
 import socket
 from contextlib import ExitStack, closing, suppress
@@ -131,10 +132,19 @@ def program(hosts):
 
 
 def kill_all(run):
-    """As the kubelet ends a container. The keeper goes first, so that it cannot clean up."""
-    for pid in sorted(run.pids(), key=lambda it: b"lasting_tables" not in command_of(it)):
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+    """As the kubelet ends a container. The keeper goes first, so that it cannot clean up.
+
+    A dying process leaves ``pids()`` with its memory, but it closes its sockets only after that.
+    """
+    with ExitStack() as stack:
+        ending = []
+        for pid in sorted(run.pids(), key=lambda it: b"lasting_tables" not in command_of(it)):
+            with suppress(ProcessLookupError):
+                ending.append(os.pidfd_open(pid))
+                stack.callback(os.close, ending[-1])
+                os.kill(pid, signal.SIGKILL)
+        for each in ending:
+            assert select.select([each], [], [], 90)[0]
     run.until_gone()
 
 
