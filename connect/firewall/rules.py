@@ -287,12 +287,20 @@ def container_outbound(
 ) -> str:
     """A table that redirects the TCP calls and the DNS queries of all but ``user``.
 
-    It marks the calls of that user, the sidecar, to the container's own ``subnets``.
+    It marks the calls of that user, the sidecar, to the container's own ``subnets``. An empty
+    datagram from the sidecar has the calls to its destination address refused for a second, which
+    needs no privilege.
     """
+    sets = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
     return _replaced_table(
         "lictor-outbound",
-        # While nothing listens, a call is retried and not refused.
-        output_raw=[f"tcp sport {port} {_REFUSAL} drop"],
+        *(f"set gone_{it} {{ type {sets[it]}; flags dynamic; timeout 1s; }}" for it in sets),
+        output_raw=[
+            # While nothing listens, a call is retried and not refused.
+            f"tcp sport {port} {_REFUSAL} drop",
+            *(f"udp length 8 skuid {user} update @gone_{it} {{ {it} daddr }} drop" for it in sets),
+            *(f"{_SYN} {it} daddr @gone_{it} reject with tcp reset" for it in sets),
+        ],
         output_mangle=[
             f"meta skuid {user} {_SYN} {_family(each)} daddr {each}"
             f" {_family(each)} dscp set {MESH_DSCP}"
@@ -339,9 +347,9 @@ def _family(address: str) -> str:
     return "ip6" if ":" in address else "ip"
 
 
-def _replaced_table(name: str, **chains: list[str]) -> str:
+def _replaced_table(name: str, *sets: str, **chains: list[str]) -> str:
     """Each chain is named for its hook and its place there."""
-    lines = [deletion(name), f"table inet {name} {{"]
+    lines = [deletion(name), f"table inet {name} {{", *sets]
     for chain, rules in chains.items():
         hook, place = chain.split("_")
         # NAT comes before Docker's, which redirects the queries to its resolver

@@ -218,7 +218,7 @@ class Neighbor(Part, frozen=True):
 
     proxy_id: str
     hosts: tuple[str, ...]
-    """Its addresses in those networks, IPv4 first."""
+    """The container's addresses in the networks that it shares with the caller, IPv4 first."""
     port: int = 0
     """The declared port; 0 if it has none."""
     is_balanced: bool = False

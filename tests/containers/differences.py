@@ -61,6 +61,12 @@ ACCEPTED = (
         "The caller's own sidecar accepts a connection before it knows that the call fails.",
     ),
     Accepted(
+        Fact.MESH_CALLER,
+        "no answer",
+        "refused",
+        "The address of a container that is gone is refused at once.",
+    ),
+    Accepted(
         Fact.UNLABELLED_CALLER,
         ".*",
         "no answer",

@@ -8,6 +8,7 @@ import re
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from containers import engine
 from containers.labels import docker
@@ -50,6 +51,14 @@ for one, target in zip(calls, [("redis", 6379), ("nginx", 80)]):
     assert one.recv(99)
 """
 """The kernel also chooses one source port for calls to different addresses."""
+CHECK = """
+import socket, sys
+try:
+    socket.create_connection((sys.argv[1], 6379), 5)
+except ConnectionRefusedError:
+    print("refused")
+"""
+"""A load balancer's plain TCP check."""
 
 
 class ExampleStory(Story):
@@ -67,6 +76,7 @@ class ExampleStory(Story):
         try:
             self.deny()
             self.resolve()
+            self.check_stopped()
             self.start_impatient()
             self.lose_lictor()
             self.follow()
@@ -99,6 +109,17 @@ class ExampleStory(Story):
             name = "redis.service.consul"
             call = HOLD.replace('"redis"', repr(name)).removesuffix("redis.recv(1)\n")
             self.stack.execute("api", "python3", "-c", call)
+
+    def check_stopped(self) -> None:
+        """The caller's sidecar does not answer for a container that is gone."""
+        lookup = "import socket; print(socket.gethostbyname('redis'))"
+        address = self.stack.execute("api", "python3", "-c", lookup).strip()
+        check = partial(self.stack.execute, "api", "python3", "-c", CHECK, address)
+        with self.steps("a TCP check of a stopped container fails"):
+            expect(not check(), "a connection")
+            self.stack.stop("redis")
+            self.until("a refusal", check, seconds=RETURN_SECONDS)
+        self.returns("redis is back", "start", "redis")
 
     def start_impatient(self) -> None:
         """Its first call waits for its sidecar, whichever proxy that is."""

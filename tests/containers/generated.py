@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from itertools import product
+from itertools import cycle, islice, product
 from typing import Any
 
 from containers.comparison import HOST, NOTHING, Call, Run
@@ -18,7 +18,10 @@ from containers.stack import PROJECT
 
 SLOW_SECONDS = 20
 SETTLE_SECONDS = 45.0
+MANY = 600
+"""Calls of one container, so that the kernel uses some source ports twice."""
 LISTENING = "0A"
+STOPPED = "stopped: "
 
 Results = dict["Route", list[Any]]
 
@@ -137,12 +140,14 @@ class Generated:
         slow = [replace(route, seconds=SLOW_SECONDS) for route in few if route.caller]
         seen = _describe(run, _ask(run, [*slow, *self.routes]), "")
         single, replicated = self.layout.services[:2]
+        own = cycle(it for it in allowed if it.caller == single)
+        seen |= _describe(run, _by_caller(run, list(islice(own, MANY)), "ask"), "repeated: ")
         docker("restart", f"{PROJECT}-{single.containers[0]}")
         seen |= _watch(run, [it for it in few if it.callee == single and it.caller != single])
         stopped = {single.containers[0], replicated.containers[0]}
         docker("stop", *(f"{PROJECT}-{name}" for name in stopped))
         to_stopped = [it for it in allowed if it.container in stopped and it.source not in stopped]
-        seen |= _describe(run, _ask(run, to_stopped), "stopped: ")
+        seen |= _describe(run, _ask(run, to_stopped), STOPPED)
         docker("start", *(f"{PROJECT}-{name}" for name in stopped))
         run.inspect()
         return seen
@@ -230,7 +235,7 @@ def _watch(run: Run, routes: Sequence[Route]) -> Observations:
 def _describe(run: Run, results: Results, scene: str) -> Observations:
     seen: Observations = {}
     for route, answers in results.items():
-        is_balanced = scene and route.port.is_declared and route.callee.replicas > 1
+        is_balanced = scene == STOPPED and route.port.is_declared and route.callee.replicas > 1
         facts = route.facts(*([Fact.STOPPED_REPLICA] if is_balanced else []))
         outcomes = {route.outcome(run, answer) for answer in answers}
         seen[Question(f"{scene}{route}", facts)] = " or ".join(sorted(outcomes))

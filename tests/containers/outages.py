@@ -90,7 +90,7 @@ class OutagesStory(NeighborStory):
 
     @contextmanager
     def without_sync(self) -> Iterator[str]:
-        """It gets no time to report its own end."""
+        """Kill the sync, which then has no time to report its own end."""
         docker("kill", SYNC)
         yield "sync"
         docker("start", SYNC)

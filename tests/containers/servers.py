@@ -27,7 +27,7 @@ PORTS = {
 }
 ENTRANCES = {("traefik-1", 80), ("nginx-1", 80)}
 SILENT_PORTS = {4369, 5432, 5672, 25672}
-"""Their servers do not answer an HTTP request, so only a connection that stays open shows them."""
+"""Ports whose servers answer no HTTP request. Only a connection that stays open shows them."""
 DENY_SECONDS = 30.0
 CURL = ("curl", "--silent", "--show-error", "--max-time", "10")
 CONSUME = """

@@ -14,7 +14,7 @@ from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
-from lictor.run.container.instance import application_host, neighbors_of
+from lictor.run.container.instance import application_host, gone_hosts, neighbors_of
 from lictor.run.container.proxies import calls_unready_neighbor
 from lictor.sync.docker.containers import Config, Container, Image, Listing
 from lictor.sync.docker.mesh import Mesh
@@ -169,6 +169,31 @@ def test_an_old_address_leads_to_its_service_until_it_is_taken():
     job = app("job-1", {}, ports={})
     moved = desired(new, job, before=moved)
     assert (at_old(new, job), at_old(new)) == ([], ["db"])
+
+
+@pytest.mark.parametrize(
+    ("ports", "successors", "instances", "is_refused"),
+    [
+        ([80], [], 0, True),
+        ([80], [], 1, False),
+        ([80, 81], [], 1, True),
+        ([], [], 0, True),
+        ([80], [app("db-1")], 0, False),
+        ([80, 81], [app("plain-1", {})], 0, False),
+        ([80, 81], [app("job-1", TCP | {"port": "none", "public": "90"})], 0, False),
+    ],
+)
+def test_an_address_is_refused_while_nothing_can_answer_for_it(
+    ports, successors, instances, is_refused
+):
+    web = app("web-1", at="a:9")
+    before = desired(web, app("db-1", ports=dict.fromkeys(ports, 0)))
+    found = desired(web, *successors, before=before)
+    cluster = Mock(endpoints=[Mock()] * instances)
+    upstream = Mock(containers=(), clusters={"db": cluster})
+    upstream.name = "db"
+    gone = gone_hosts(found.settings[web.id], found.table, Mock(upstreams=[upstream]))
+    assert gone == ({"10.0.97.2"} if is_refused else set())
 
 
 def test_a_caller_uses_the_network_that_it_shares():
@@ -415,6 +440,16 @@ def test_a_labelled_container_that_no_sync_claims_is_a_gap(engine, place):
     joined = {"HostConfig": {"NetworkMode": "container:x"}}
     engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
     assert engine.gaps() == []
+
+
+def test_a_sync_is_starting_until_its_sidecars_have_registered(engine):
+    report = MeshReport(Mock(), engine.mesh, float)
+    engine.sync()
+    report.send(AgentState({}, {}, ""), [])
+    assert report.is_starting()
+    services = {id_: Mock(meta={}) for id_ in engine.mesh.status.proxies}
+    report.send(AgentState(services, {}, ""), [])
+    assert not report.is_starting()
 
 
 def test_a_sync_reports_before_it_has_reached_its_engine(engine):

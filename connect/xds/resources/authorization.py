@@ -52,7 +52,7 @@ class Destination:
 
     @property
     def key(self) -> str:
-        """Its name among the destinations of one proxy."""
+        """The destination's name among the destinations of one proxy."""
         return revocation.other_ports_key(self.service) if self.redirected_to else self.service
 
     def resource(self, what: str) -> str:

@@ -29,6 +29,9 @@ class Health:
     def __init__(self, tasks: tuple[str, ...] = (KUBERNETES, CATALOG)) -> None:
         self._untried = set(tasks)
         self._failures: dict[str, _Failure] = {}
+        self.is_starting = False
+        """Whether sidecars are starting, which delays only the first answer of "ready"."""
+        self._was_ready = False
         self.metrics = SyncMetrics()
         self.metrics.ready.set_function(lambda: not self.obstacles())
 
@@ -57,6 +60,17 @@ class Health:
     def obstacles(self) -> list[str]:
         """The tasks that keep it from being ready."""
         return sorted({*self._untried.copy(), *self._failures.copy()})
+
+    def answer_probe(self) -> list[str]:
+        """The reasons against readiness, as a probe gets them."""
+        failures = self._failures.copy()
+        reasons = [
+            f"{'cannot' if it in failures else 'has yet to'} {it}" for it in self.obstacles()
+        ]
+        if self.is_starting and not self._was_ready:
+            reasons.append("waits for sidecars to start")
+        self._was_ready |= not reasons
+        return reasons
 
     def reason_to_resign(self, *, now: float) -> str:
         """Why another copy should get its turn; empty if this one should go on."""

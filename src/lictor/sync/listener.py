@@ -19,7 +19,7 @@ def listening(host: str, port: int, health: Health) -> Iterator[None]:
     """Serve in another thread during the block. An empty host stands for all. Raises SyncError."""
 
     async def ready(_: web.Request) -> web.Response:
-        lines = [f"cannot {task}\n" for task in health.obstacles()]
+        lines = [f"{reason}\n" for reason in health.answer_probe()]
         return web.Response(status=503 if lines else 200, text="".join(lines) or "ready\n")
 
     async def metrics(_: web.Request) -> web.Response:

@@ -17,7 +17,7 @@ from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.proxycfg.neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
-from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor
+from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor, Snapshot
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
 from lictor.run.health import Health, Result, probe
@@ -46,7 +46,7 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
     services: dict[str, tuple[Address, ...]] = defaultdict(tuple)
     sidecars: dict[str, Address] = {}
     for it in sorted(table.places, key=lambda it: ":" in it.address):
-        if it.network in settings.networks and not it.is_hidden:
+        if it.port and it.network in settings.networks and not it.is_hidden:
             services[it.service] += (Address(host=it.address, port=it.port),)
             if it.proxy_id:
                 sidecars.setdefault(it.proxy_id, Address(host=it.address, port=SIDECAR_PORT))
@@ -66,6 +66,22 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
             )
             containers[one.service] += (neighbor,)
     return Neighbors(dict(services), sidecars, dict(containers))
+
+
+def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> set[str]:
+    """The addresses of former neighbors for which no other instance answers.
+
+    Without a ``snapshot``, any service may have an instance on another host.
+    """
+    places = [it for it in table.places if it.network in settings.networks]
+    empty = {
+        it.name
+        for it in (snapshot.upstreams if snapshot else ())
+        if not (it.containers or any(each.endpoints for each in it.clusters.values()))
+    }
+    used = {it.address for it in places if it.is_hidden or (it.port and it.service not in empty)}
+    used |= {address for it in table.members for _, address in it.addresses}
+    return {it.address for it in places} - used
 
 
 def application_host(listening: list[str], own: str) -> str:
@@ -129,7 +145,7 @@ class ContainerInstance:
         self._changed = asyncio.Event()
 
     def set_failure(self, failure: str) -> None:
-        """Say why it must get no traffic, whatever its check finds; empty if it may."""
+        """Say why the container must get no traffic, whatever its check finds; empty if it may."""
         if failure != self._failure:
             self._failure = failure
             self._changed.set()

@@ -16,7 +16,8 @@ from lictor.connect.firewall.sources import FIXED_SOURCES
 from lictor.sync.docker.sidecar_settings import CLOSED, OTHER_PORTS, SIDECAR_PORT, Settings
 
 USER: Final = 60086
-"""Its calls are not redirected. An application that takes this ID only meets closed ports."""
+"""The sidecar's user, whose calls are not redirected. An application that takes this ID only
+meets closed ports."""
 OUTBOUND_PORT: Final = 15001
 DNS_PORT: Final = 15053
 
@@ -57,6 +58,14 @@ def capture(settings: Settings) -> Sockets | None:
             sys.stderr.write(f"This kernel cannot report the UDP that is dropped: {error}\n")
             dropped = None
     return Sockets(outbound, dns, name_server, dropped)
+
+
+def refuse_calls(host: str) -> None:
+    """Have the kernel refuse the calls to ``host`` for a second. It needs no privilege."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    # the rule drops the datagram, which fails the call
+    with socket.socket(family, socket.SOCK_DGRAM) as link, suppress(OSError):
+        link.sendto(b"", (host, 9))
 
 
 def _close_ports(firewall: Nftables, own: Settings) -> tuple[rules.ContainerPorts, list[int]]:

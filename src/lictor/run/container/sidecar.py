@@ -14,6 +14,7 @@ import msgspec
 import lictor.process.structlog_import  # noqa: F401
 from lictor.client.errors import AgentError
 from lictor.client.http.settings import ConnectionSettings
+from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.connect.sidecar.sidecar import is_connected, stop_on_signal
 from lictor.process.log_output import LOGS
@@ -25,8 +26,8 @@ from lictor.runtime.system import system_runtime
 from lictor.sync.docker import sidecar_settings as shared
 from lictor.sync.docker.sidecar_settings import Settings, Table
 
-from .instance import ContainerInstance, neighbors_of
-from .network import Sockets
+from .instance import ContainerInstance, gone_hosts, neighbors_of
+from .network import Sockets, refuse_calls
 from .proxies import BuiltinProxy, keep_envoy
 from .resolver import Resolver
 
@@ -56,7 +57,7 @@ def run(settings: Settings, sockets: Sockets | None) -> None:
 
 
 class Sidecar:
-    """That of one container."""
+    """The sidecar of one container."""
 
     def __init__(self, runtime: Runtime, settings: Settings, sockets: Sockets) -> None:
         self._clock, self._settings, self._sockets = runtime.clock, settings, sockets
@@ -69,7 +70,7 @@ class Sidecar:
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until ``stopping`` is set. It waits for the agent and for a valid token."""
         agent, clock, builtin = self._agent, self._clock, self._builtin
-        resolver = Resolver(agent, clock, lambda: builtin.feed.snapshot if builtin else None)
+        resolver = Resolver(agent, clock, self._snapshot)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
 
             def start(work: Coroutine[object, None, None]) -> None:
@@ -95,6 +96,9 @@ class Sidecar:
                 start(keep_envoy(agent, clock, self._settings.proxy_id))
                 await stopping.wait()
 
+    def _snapshot(self) -> Snapshot | None:
+        return self._builtin.feed.snapshot if self._builtin else None
+
     async def _follow_table(self) -> None:
         path, known = Path(shared.SYNC_FOLDER, shared.TABLE_FILE), None
         file = FollowedFiles([path], lambda: msgspec.json.decode(path.read_bytes(), type=Table))
@@ -107,6 +111,8 @@ class Sidecar:
                     self._builtin.feed.set_neighbors(neighbors)
                 else:
                     await self._instance.register_neighbors(neighbors)
+            for host in gone_hosts(self._settings, table, self._snapshot()):
+                refuse_calls(host)  # the proxy would accept them, and so pass a TCP check
             await self._clock.sleep(POLL_INTERVAL)
 
 

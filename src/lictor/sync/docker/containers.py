@@ -88,13 +88,13 @@ class Container(_Object, frozen=True):
 
     @property
     def name(self) -> str:
-        """Its own name, and not that of a link to it."""
+        """The container's own name, and not that of a link to it."""
         names = (each.removeprefix("/") for each in self.names or ())
         return next((each for each in names if "/" not in each), self.id[:12])
 
     @property
     def networks(self) -> Mapping[str, _Network]:
-        """Its addresses, by the network's name."""
+        """The container's addresses, by the network's name."""
         return (self.network_settings and self.network_settings.networks) or {}
 
     @property
@@ -105,7 +105,7 @@ class Container(_Object, frozen=True):
 
     @property
     def interfaces(self) -> list[str]:
-        """Its addresses, each with the length of its prefix."""
+        """The container's addresses, each with the length of its prefix."""
         networks = [it for _, it in sorted(self.networks.items())]
         found = [(it.ipv4, it.ipv4_prefix or 16) for it in networks]
         found += [(it.ipv6, it.ipv6_prefix or 64) for it in networks]
@@ -124,12 +124,12 @@ class Container(_Object, frozen=True):
 
     @property
     def own_labels(self) -> dict[str, str]:
-        """Those that are meant for Lictor."""
+        """The labels that are meant for Lictor."""
         return {key: it for key, it in (self.labels or {}).items() if key.startswith("lictor.")}
 
     @property
     def default_name(self) -> str:
-        """That of its service, unless a label has one."""
+        """The name of the container's service, unless a label has one."""
         in_swarm = (self.labels or {}).get("com.docker.swarm.service.name")
         return self.compose("service") or in_swarm or self.name
 

@@ -48,7 +48,7 @@ def as_created(container: Container, image: Mapping[str, str]) -> Container:
 
 
 def own_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]:
-    """Its ``lictor.*`` labels, with the default name. Those of its ``image`` may grant nothing."""
+    """The ``lictor.*`` labels, with the default name. A label of the ``image`` grants nothing."""
     given = container.labels or {}
     chosen = {key for key, value in given.items() if image.get(key) != value}
     for key in (MESH, PUBLIC, "lictor.service", "lictor.ignore"):
@@ -59,7 +59,7 @@ def own_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]
 
 
 def public_ports(container: Container, own: Mapping[str, str]) -> tuple[Port, ...]:
-    """Those that stay open."""
+    """The ports that stay open."""
     text = own.get(PUBLIC, "false").strip().lower()
     if text in {"true", "false"}:
         return published_ports(container) if text == "true" else ()
@@ -67,7 +67,7 @@ def public_ports(container: Container, own: Mapping[str, str]) -> tuple[Port, ..
 
 
 def published_ports(container: Container) -> tuple[Port, ...]:
-    """Those of the application."""
+    """The application's ports that are published on the host."""
     ports = {each.port for each in container.ports or () if each.public_port}
     return tuple(sorted(ports - {Port(SIDECAR_PORT)}))
 

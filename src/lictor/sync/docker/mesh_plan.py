@@ -151,9 +151,10 @@ class Sidecars:
                     continue
                 places |= {(network, address, port): None for port, _ in own.public}
                 inside |= set() if own.is_job else {(network, address)}
-                if own.port and not own.is_undeclared:
-                    place = Place(network, address, own.port, own.name, own.proxy_id)
-                    places[network, address, own.port] = place
+                if not own.is_job:
+                    port = 0 if own.is_undeclared else own.port
+                    place = Place(network, address, port, own.name, own.proxy_id)
+                    places[network, address, port] = place
         for it in before:
             if it.network in networks:
                 is_taken = (it.network, it.address) in inside
@@ -182,7 +183,7 @@ def _is_ignored(container: Container, image: Mapping[str, str] | None) -> bool:
 
 
 def owner_of(container: Container) -> str:
-    """That of a sidecar. An image can set labels, but not a name or a network."""
+    """The sync that owns a sidecar. An image can set labels, but not a name or a network."""
     is_joined = container.host_config.network_mode.startswith("container:")
     is_sidecar = is_joined and container.name.endswith(SUFFIX)
     return (container.labels or {}).get(OWNER, "") if is_sidecar else ""

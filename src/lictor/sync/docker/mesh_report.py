@@ -47,6 +47,10 @@ class MeshReport:
         """Whether every label that this sync is responsible for has its effect."""
         return self.mesh.status.is_closed and not self._failure()
 
+    def is_starting(self) -> bool:
+        """Whether a sidecar had not registered at the last :meth:`send`."""
+        return bool(self._missing_since)
+
     def _failure(self) -> str:
         is_late = self._now() > self.mesh.status.at + TTL
         return self.mesh.failure or ("the engine has not listed its containers" if is_late else "")

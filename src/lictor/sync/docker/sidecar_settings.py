@@ -83,6 +83,7 @@ class Place(Struct, frozen=True, order=True):
     network: str
     address: str
     port: int
+    """0 if the container has no declared port."""
     service: str
     proxy_id: str
     """Empty once the container is gone."""

@@ -88,7 +88,7 @@ class Worker:
                 self._succeeded(AGENT)
             return min(self._retries[task].failed(error), 1.0)
         self._succeeded(AGENT)
-        return INTERVAL
+        return RECHECK if self.health.is_starting else INTERVAL
 
     def _report_mesh(self, agent: AgentState, problems: list[Problem]) -> list[Problem]:
         if self._mesh is None:
@@ -97,7 +97,9 @@ class Worker:
             self.health.succeeded(CLOSE)
         else:
             self.health.failed(CLOSE, SyncError("a container is open"), now=self._now())
-        return self._mesh.send(agent, problems)
+        problems = self._mesh.send(agent, problems)
+        self.health.is_starting = self._mesh.is_starting()
+        return problems
 
     def dry_run(self) -> list[str]:
         """The lines of a report on what :meth:`sync` would do. Raises SyncError or AgentError."""
