@@ -36,6 +36,8 @@ UDP_LOG_GROUP: Final = 86
 """The group of the kernel's packet log to which a container's dropped UDP goes."""
 
 _SYN: Final = "tcp flags & (syn|ack) == syn"
+_TRANSFER: Final = "tcp flags & (syn|rst) == 0 accept"
+"""Spares most packets the rest of a chain that is only about the start of a connection."""
 _REFUSAL: Final = "tcp flags & rst == rst tcp sequence 0"
 """Only the reset for a port without a listener has the number 0."""
 
@@ -296,13 +298,14 @@ def container_outbound(
         "lictor-outbound",
         *(f"set gone_{it} {{ type {sets[it]}; flags dynamic; timeout 1s; }}" for it in sets),
         output_raw=[
+            _TRANSFER,
             # While nothing listens, a call is retried and not refused.
             f"tcp sport {port} {_REFUSAL} drop",
             *(f"udp length 8 skuid {user} update @gone_{it} {{ {it} daddr }} drop" for it in sets),
             *(f"{_SYN} {it} daddr @gone_{it} reject with tcp reset" for it in sets),
         ],
         output_mangle=[
-            f"meta skuid {user} {_SYN} {_family(each)} daddr {each}"
+            f"{_SYN} meta skuid {user} {_family(each)} daddr {each}"
             f" {_family(each)} dscp set {MESH_DSCP}"
             for each in subnets
         ],
