@@ -75,5 +75,9 @@ class DataDirectoryInUse(StorageError):
     """Another process has this data directory open. Stop it, or choose another directory."""
 
 
+class OriginalIsRunning(StorageError):
+    """This data directory is a copy of that of the only voter, which still runs. Stop one."""
+
+
 class CorruptStorage(StorageError):
     """Stored data differs from what was written. The message names the file."""

@@ -23,6 +23,7 @@ from lictor.raft.errors import (
     InvalidChange,
     NoSpace,
     NotLeader,
+    OriginalIsRunning,
     StorageError,
 )
 from lictor.raft.machine import StateMachine
@@ -38,7 +39,7 @@ from lictor.raft.messages import (
 )
 from lictor.raft.storage.interfaces import ConflictStorage, Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
-from lictor.raft.transport.interfaces import LocatingTransport, Transport
+from lictor.raft.transport.interfaces import AddressDispute, LocatingTransport, Transport
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
@@ -47,7 +48,7 @@ from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease
 from .metrics import RaftMetrics
-from .recovery import core_of, load_snapshot, recover
+from .recovery import core_of, last_configuration, load_snapshot, recover
 
 log = structlog.get_logger("raft")
 
@@ -129,6 +130,7 @@ class Node:
         """
         self._machine.snapshot()(self._initial_state.append)
         recovered = await recover(self._config, self._storage, self._thread, self._runtime.rng)
+        await self._refuse_clone(recovered)
         self._started = self._driver = driver = await self._drive(recovered)
         self._export_gauges()
         if self._config.address:
@@ -151,6 +153,22 @@ class Node:
                     await self._clock.wait(leads, until=self._clock.now() + DEPOSED_CHECK)
         if self.failed.done():
             self._raise_failure()
+
+    async def _refuse_clone(self, recovered: Recovered) -> None:
+        """A sole voter has no peer that could refuse its clone, so it asks its former address."""
+        own, transport = recovered.node_id, self._transport
+        configuration = last_configuration(recovered)
+        former = configuration.address(own)
+        if not former or former == self._config.address or not configuration.is_alone(own):
+            return
+        if isinstance(transport, LocatingTransport) and await transport.answers_elsewhere(
+            own, former
+        ):
+            await self._thread.run(self._storage.close)
+            raise OriginalIsRunning(
+                f"this data directory is a copy: the cluster's only server still runs at {former}; "
+                "stop that server first, or empty this data directory"
+            )
 
     async def _drive(self, recovered: Recovered) -> Driver:
         config, storage, rng, thread = self._config, self._storage, self._runtime.rng, self._thread
@@ -493,6 +511,11 @@ class Node:
             self._transport.locate(member, address)
         elif self.address_of(member) is None:
             self.introduce(member, address)
+
+    @property
+    def address_dispute(self) -> AddressDispute | None:
+        """The refusal of a new address that this member now meets or gives."""
+        return self._transport.dispute if isinstance(self._transport, LocatingTransport) else None
 
     # -- status ----------------------------------------------------------------------------------
 

@@ -129,7 +129,7 @@ async def reconfigure(
             raise StorageError("there is no Raft state to recover the cluster from")
         snapshot = recovered.snapshot
         log = _log_of(recovered)
-        forced = identified(decide(recovered.node_id, _all_known(recovered)))
+        forced = identified(decide(recovered.node_id, last_configuration(recovered)))
         if len(forced.members) == 1:  # none has to agree, and it may be recovered more than once
             forced = replace(forced, cluster_id=rng.getrandbits(63) or 1)
         if snapshot is not None:
@@ -154,7 +154,7 @@ async def reconfigure(
     return forced
 
 
-def _all_known(recovered: Recovered) -> Configuration:
+def last_configuration(recovered: Recovered) -> Configuration:
     """The last configuration of the log, with every address and name that the log has.
 
     A log that was spliced with another cluster's has invalid changes, or removes its own members.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
+from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from lictor.raft.errors import MalformedMessage
@@ -14,7 +14,7 @@ from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import describe_tls_error
 
 from .frames import control_frame, decode_control
-from .handshake import Handshake, OutboundHandshake, Rejected
+from .handshake import OTHER_CLUSTER, OTHER_MEMBER, Handshake, OutboundHandshake, Rejected
 from .stream import Frames, Stream
 
 CONNECT_TIMEOUT: Final = 2.0
@@ -26,10 +26,39 @@ PROBE: Final = "not "
 """Begins the address in a probe's handshake, whose sender is 0.
 
 A member that advertises the rest of that address refuses the probe: its host may answer at both its
-former and its present address.
+former and its present address. If the rest is from :func:`hearing`, a member refuses the probe
+while it hears that peer.
 """
+OWN_ADDRESS: Final = "that is its address"
+HEARS_PEER: Final = "it hears that member"
 
 OnFrames: TypeAlias = Callable[[Stream, Frames], None] | None
+
+
+class Found(Enum):
+    """What a probe for a member has found at an address."""
+
+    MEMBER = auto()
+    WITNESS = auto()
+    """The member, which hears the peer that the probe named."""
+    GONE = auto()
+    """A closed port, another member, or the member itself at its new address."""
+    REFUSAL = auto()
+    """A process that did not say who it is."""
+    NOTHING = auto()
+
+
+_FOUND_BY_REASON: Final = {
+    HEARS_PEER: Found.WITNESS,
+    OWN_ADDRESS: Found.GONE,
+    OTHER_MEMBER: Found.GONE,
+    OTHER_CLUSTER: Found.GONE,
+}
+
+
+def hearing(peer: int, address: str) -> str:
+    """The text with which a probe asks whether a member hears ``peer`` at ``address``."""
+    return f"{peer:x}@{address}"
 
 
 class Dialer:
@@ -48,13 +77,19 @@ class Dialer:
         self._refusals = refusals
         self._streams = streams
 
-    async def probe(self, member: int, address: str, other: str) -> bool:
-        """Whether ``member`` answers at ``address``, and does not advertise ``other``."""
+    async def probe(self, member: int, address: str, other: str) -> Found:
+        """Look for ``member`` at ``address``. For ``other``, see :data:`PROBE`."""
         opening = self._handshake.open(to=member, address=PROBE + other)
-        with suppress(OSError, Rejected):  # that is the answer
+        try:
             async with self._clock.timeout(PROBE_TIMEOUT):
                 (await self._dial(address, opening, asyncio.Event(), None)).close()
-        return bool(opening.version)
+        except Rejected as error:
+            return _FOUND_BY_REASON.get(str(error).removeprefix("refused: "), Found.REFUSAL)
+        except ConnectionRefusedError:
+            return Found.GONE
+        except OSError:  # also when the member closes the stream right after its answer
+            return Found.MEMBER if opening.version else Found.NOTHING
+        return Found.MEMBER
 
     async def open(
         self,

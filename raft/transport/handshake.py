@@ -44,6 +44,8 @@ OTHER_CLUSTER_ID: Final = "the cluster IDs differ"
 """The reason of a refusal, by which the peer recognizes it."""
 NOT_MOVED: Final = "this member has not moved"
 """The start of the refusal of a clone."""
+OTHER_CLUSTER: Final = "another cluster"
+OTHER_MEMBER: Final = "this address belongs to another member"
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -252,7 +254,7 @@ class InboundHandshake:
             raise Rejected(Reason.MALFORMED, "the handshake has an invalid field")
         self.hello = hello
         if hello.cluster != handshake.cluster:
-            raise Rejected(Reason.CLUSTER, "another cluster")
+            raise Rejected(Reason.CLUSTER, OTHER_CLUSTER)
         if handshake.keys is None or (not hello.nonce and not handshake.ask):
             return self._welcome(hello)
         if not hello.nonce:
@@ -268,7 +270,7 @@ class InboundHandshake:
         if version is None:
             raise Rejected(Reason.VERSION, f"it speaks {theirs}, this side speaks {ours}")
         if hello.to != self._member:
-            raise Rejected(Reason.MEMBER, "this address belongs to another member")
+            raise Rejected(Reason.MEMBER, OTHER_MEMBER)
         self.check_cluster()
         self.version = version
         return Welcome(version)

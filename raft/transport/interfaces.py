@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from enum import Enum, auto
 from typing import Protocol, runtime_checkable
 
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import AnyMessage, SnapshotHeader
+
+
+class AddressDispute(Enum):
+    """Why a member's new address is not accepted."""
+
+    IS_CLONE = auto()
+    """A peer refuses this member, because the member has also answered at its former address."""
+    MAY_BE_CLONE = auto()
+    """A peer refuses this member, because a quorum with its original may be cut off."""
+    DOUBTS_PEER = auto()
+    """This member refuses a peer, because a quorum with the peer's original may be cut off."""
 
 
 class Receiver(Protocol):
@@ -87,6 +99,13 @@ class LocatingTransport(Transport, Protocol):
 
     def locate(self, member: int, address: str) -> None:
         """Connect to ``member``, at ``address`` if it has moved there."""
+
+    async def answers_elsewhere(self, member: int, address: str) -> bool:
+        """Whether another process answers as ``member`` at ``address``."""
+
+    @property
+    def dispute(self) -> AddressDispute | None:
+        """The refusal of a new address that this member now meets or gives."""
 
 
 @runtime_checkable

@@ -29,7 +29,7 @@ from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from .dialer import PROBE, Dialer
+from .dialer import HEARS_PEER, OWN_ADDRESS, PROBE, PROBE_TIMEOUT, Dialer, Found, hearing
 from .frames import (
     MESSAGE,
     Control,
@@ -43,7 +43,7 @@ from .frames import (
     message_frame,
 )
 from .handshake import Handshake, Rejected
-from .interfaces import ClusterMember, ConfiguredMember, Receiver
+from .interfaces import AddressDispute, ClusterMember, ConfiguredMember, Receiver
 from .moves import Moves
 from .send_queue import SendQueue
 from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
@@ -111,7 +111,9 @@ class PeerTransport:
         self._dialer = Dialer(runtime, greeter, self._arrivals.refusals, self._streams)
         self._tasks = TaskSet()
         self._closed = False
-        self._moves = Moves(self._configuration, self._address_of, self._probe, runtime.clock.now)
+        self._moves = Moves(
+            self._own_id, self._configuration, self._address_of, self._probe, runtime.clock.now
+        )
         self._locating: set[int] = set()
 
     # -- life ----------------------------------------------------------------------------------
@@ -158,9 +160,20 @@ class PeerTransport:
     def _address_of(self, member: int) -> str | None:
         return None if self._receiver is None else self._receiver.address_of(member)
 
+    def _own_id(self) -> int:
+        return 0 if self._receiver is None else self._receiver.node_id
+
     def _is_shut_out(self) -> bool:
-        assert self._receiver is not None
-        return self._moves.is_shut_out(self._receiver.node_id, self._address)
+        return self._moves.is_shut_out(self._address)
+
+    @property
+    def dispute(self) -> AddressDispute | None:
+        """The refusal of a new address that this member now meets or gives."""
+        return self._moves.dispute(self._address)
+
+    async def answers_elsewhere(self, member: int, address: str) -> bool:
+        """Whether another process answers as ``member`` at ``address``."""
+        return await self._dialer.probe(member, address, self._address) is Found.MEMBER
 
     def locate(self, member: int, address: str) -> None:
         """Connect to ``member``, at ``address`` if it has moved there.
@@ -179,7 +192,7 @@ class PeerTransport:
 
     async def _follow(self, member: int, address: str, held: str) -> None:
         try:
-            is_there = await self._probe(member, address, held)
+            is_there = await self._probe(member, address, held) is Found.MEMBER
             has_moved = is_there and not await self._moves.refusal(member, address)
             if has_moved and self._address_of(member) == held:
                 self._settle(member, address)
@@ -198,6 +211,7 @@ class PeerTransport:
         assert self._receiver is not None
         if (held := self._address_of(peer)) not in (None, address):
             log.info("member has moved", member=f"{peer:x}", previous=held, address=address)
+            self._moves.connected(peer)
         self._receiver.introduce(peer, address)
         for stream in list(self._established.get(peer, ())):
             if stream.address not in ("", address):
@@ -208,13 +222,28 @@ class PeerTransport:
             self._receiver.unreachable(peer)
             self._greet(peer)
 
-    async def _probe(self, member: int, address: str, other: str) -> bool:
-        """As the dialer's probe. Bytes that arrive from ``address`` meanwhile also count."""
+    async def _probe(self, member: int, address: str, other: str) -> Found:
+        """The result of the dialer's probe. Bytes that arrive from ``address`` also count."""
         began = self._clock.now()
-        if await self._dialer.probe(member, address, other):
-            return True
+        found = await self._dialer.probe(member, address, other)
         streams = self._established.get(member, ())
-        return any(each.address == address and each.read_at > began for each in streams)
+        is_heard = any(each.address == address and each.read_at > began for each in streams)
+        return Found.MEMBER if is_heard and found in (Found.NOTHING, Found.REFUSAL) else found
+
+    def _probe_refusal(self, other: str) -> str:
+        """Why this member refuses a probe that names ``other``; empty if it does not."""
+        if other == self._address:
+            return OWN_ADDRESS
+        since = self._clock.now() - PROBE_TIMEOUT
+        heard = (it for each in self._established.values() for it in each if it.read_at > since)
+        return HEARS_PEER if any(hearing(it.peer, it.address) == other for it in heard) else ""
+
+    def _note_end(self, peer: int, lost: Stream) -> None:
+        """A peer that runs also closes streams, such as that of a snapshot, but not all."""
+        link = self._links.get(peer)
+        has_stream = peer in self._established or (link is not None and link.stream is not None)
+        if lost.was_ended_by_peer and not has_stream:
+            self._moves.ended(peer)
 
     # -- sending -------------------------------------------------------------------------------
 
@@ -284,8 +313,7 @@ class PeerTransport:
         link.has_messages.clear()
         await lost.wait()
         link.stream = None
-        if stream.was_ended_by_peer:
-            self._moves.ended(link.peer)
+        self._note_end(link.peer, stream)
         if self._receiver is not None:
             self._receiver.unreachable(link.peer)
         return not refused.is_set()
@@ -306,13 +334,13 @@ class PeerTransport:
             stream = await self._dialer.open(address, opening, lost, on_frames)
         except Rejected as error:
             if error.reason is Reason.WRONG_IDENTITY:
-                self._moves.refused_by.add(peer)
+                self._moves.refused_by[peer] = str(error)
             return None
         except OSError as error:
             if isinstance(error, ConnectionRefusedError):
                 self._moves.ended(peer)
             return None
-        self._moves.refused_by.discard(peer)
+        self._moves.refused_by.pop(peer, None)
         if opening.version > 1 and self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
         return stream
@@ -365,8 +393,8 @@ class PeerTransport:
             stream.send(control_frame(answer))
             return
         if not hello.sender and hello.address.startswith(PROBE):
-            is_other = hello.address != PROBE + self._address
-            stream.send(control_frame(answer if is_other else Refused("that is its address")))
+            refusal = self._probe_refusal(hello.address.removeprefix(PROBE))
+            stream.send(control_frame(Refused(refusal) if refusal else answer))
             stream.close()
             return
         if answer.version == 1:  # it will name no cluster, and backs off only if refused now
@@ -431,10 +459,9 @@ class PeerTransport:
         streams = self._established.get(stream.peer, [])
         if stream in streams:
             streams.remove(stream)
-            if stream.was_ended_by_peer:
-                self._moves.ended(stream.peer)
             if not streams:
                 del self._established[stream.peer]
+            self._note_end(stream.peer, stream)
 
     # -- snapshots -----------------------------------------------------------------------------
 

@@ -294,6 +294,7 @@ class ServerCluster(Cluster):
             is_known=self._survey.is_known,
             is_reached=self._pool.is_reached,
             awaits_removal=self._awaits_removal(),
+            dispute=raft.address_dispute,
         )
         return server_unready(state)
 

@@ -339,7 +339,7 @@ async def swapped_addresses(incident):
         await site.launch(name)
 
 
-async def clone(incident):
+async def clone(incident, *, restarts=False):
     """A copy of a server's disk starts. The original may be cut off, alone or with a quorum."""
     site, world, rng = incident.site, incident.world, incident.rng
     await site.cluster.until_ready(*site.servers)
@@ -347,12 +347,18 @@ async def clone(incident):
     copy = world.host(f"copy{len(world.hosts)}")
     copy.disk.restore(world.host(original).disk.backup())
     await write_some(incident, original)
-    far = rng.choice(([], [original], [original, others[0]]))
+    quorum = [original, others[0]]
+    far = quorum if restarts else rng.choice(([], [original], quorum))
     for near in (*site.names, copy.name):
         for name in far if near not in far else ():
             world.cut(near, name)
             world.cut(name, near)
     await incident.pause(0.0, 1.0)
+    if restarts:
+        name = rng.choice((others[-1], others[-1], *far))
+        if name not in far and rng.random() < 0.5:
+            incident.readdress(name)
+        await incident.reboot(name)
     await site.cluster.start(copy.name, **site.settings(original) | {"node_name": original})
     await incident.pause(4.0, 20.0)
     incident.log.add("fault", "the links are healed")
@@ -360,6 +366,11 @@ async def clone(incident):
     await incident.pause(0.0, 10.0)
     incident.kill(copy.name)
     await site.cluster.until_ready(*site.servers, within=120.0)
+
+
+async def restart_beside_clone(incident):
+    """A server restarts during a partition, which has a clone on the side of the minority."""
+    await clone(incident, restarts=True)
 
 
 ORDINARY = (crash, partition)
@@ -376,6 +387,7 @@ EXCLUSIVE = (
     new_address,
     swapped_addresses,
     clone,
+    restart_beside_clone,
 )
 """These use up the cluster's fault tolerance, so an ordinary fault comes before or after them."""
 

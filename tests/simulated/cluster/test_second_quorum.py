@@ -1,0 +1,129 @@
+"""A clone of a server forms no second quorum beside one that its original is in."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+from support.simulated_cluster import simulated
+
+from lictor.daemon.supervision.start_errors import is_permanent
+from lictor.raft.errors import StorageError
+from lictor.registry.server.readiness import MAY_BE_COPY, REFUSES_MOVE
+
+
+def separate(world, near, far):
+    for one in map(world.host, near):
+        for other in map(world.host, far):
+            world.cut(one, other)
+            world.cut(other, one)
+
+
+async def only_far_side_leads(cluster, near, far):
+    await asyncio.sleep(3.0)  # for an election
+    for _ in range(15):
+        assert await cluster.writes(far[0])
+        await asyncio.sleep(1.0)
+        assert not any(cluster.servers[name].raft.is_leader for name in near)
+
+
+@pytest.mark.parametrize("start", ["restart", "move"])
+@pytest.mark.parametrize(("servers", "clones"), [(3, 1), (5, 1), (5, 2)])
+@simulated()
+async def test_a_server_that_starts_in_a_partition_admits_no_clone(
+    cluster, world, servers, clones, start
+):
+    await cluster.form(servers)
+    await cluster.until_ready()
+    near, far = cluster.names[: servers // 2], cluster.names[servers // 2 :]
+    copies = {f"copy-{name}": name for name in far[:clones]}
+    separate(world, [*near, *copies], far)
+    for name in near:
+        await getattr(cluster, start)(name)
+    for copy, name in copies.items():
+        await cluster.clone(name, copy)
+    await only_far_side_leads(cluster, [*near, *copies], far)
+
+    cluster.crash(*copies)
+    world.heal()
+    for name in near:  # its gossip may have met only clones
+        await cluster.status(name, "PUT", f"/v1/agent/join/{world.host(far[-1]).address}")
+    await cluster.until_ready(within=120.0)
+    assert await cluster.get(near[0], "/v1/kv/k?raw&consistent") == 1
+
+
+@simulated(3)
+async def test_a_server_that_ended_long_ago_may_run_again(cluster, world):
+    await cluster.until_ready()
+    await cluster.stop("s1")
+    await asyncio.sleep(1.0)
+    separate(world, ["s0", "copy"], ["s1", "s2"])
+    await cluster.restart("s1")
+    await asyncio.sleep(60.0)
+    await cluster.clone("s1", "copy")
+    await only_far_side_leads(cluster, ["s0", "copy"], ["s1", "s2"])
+
+
+@simulated(3)
+async def test_a_peer_that_still_hears_the_original_is_on_its_side(cluster, world):
+    await cluster.until_ready()
+    leader = await cluster.leader()
+    near, between = (name for name in cluster.names if name != leader)
+    separate(world, [near, "copy"], [leader])
+    separate(world, ["copy"], [between])
+    await cluster.clone(leader, "copy")
+    await only_far_side_leads(cluster, [near, "copy"], [leader])
+
+
+@pytest.mark.parametrize("remedy", ["another server", "peers.json"])
+@pytest.mark.parametrize("servers", [3, 5])
+@simulated()
+async def test_a_move_beside_a_silent_majority_waits_for_the_operator(
+    cluster, world, servers, remedy
+):
+    await cluster.form(servers)
+    await cluster.until_ready()
+    assert await cluster.writes("s0")
+    ids = {
+        name: agent.server.raft.configuration.name(agent.server.raft.node_id)
+        for name, agent in cluster.agents.items()
+    }
+    running, down = cluster.names[: servers // 2 + 1], cluster.names[servers // 2 + 1 :]
+    for name in (*down, "s0"):
+        world.readdress(name)
+        cluster.crash(name)
+    with capture_logs() as lines:
+        await cluster.start("s0")
+        await asyncio.sleep(20.0)
+    assert any("peers.json" in line.get("fix", "") for line in lines)
+    assert cluster.agents["s0"].host.unready() == MAY_BE_COPY
+    assert cluster.agents["s1"].host.unready() == REFUSES_MOVE
+
+    if remedy == "peers.json":
+        peers = [
+            {"id": id_, "address": f"{world.host(it).address}:8300"} for it, id_ in ids.items()
+        ]
+        cluster.crash(*running)
+        for name in running:
+            path = Path("/data/raft/peers.json")
+            world.host(name).disk.write_atomic(path, json.dumps(peers).encode())
+    for name in running if remedy == "peers.json" else down:
+        await cluster.start(name)
+    await cluster.until_ready(*running)
+    assert await cluster.get("s0", "/v1/kv/k?raw&consistent") == 1
+
+
+@simulated(1)
+async def test_a_clone_of_the_only_server_does_not_start_beside_it(cluster, world):
+    await cluster.until_ready()
+    with pytest.raises(StorageError, match=world.host("s0").address) as refusal:
+        await cluster.clone("s0", "copy")
+    assert is_permanent(refusal.value)
+    assert await cluster.writes("s0")
+
+    world.vanish("s0")
+    cluster.agents.pop("s0")
+    world.crash("copy")
+    await cluster.start("copy", node_name="s0")
+    await cluster.until_ready(within=5.0)
