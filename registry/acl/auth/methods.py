@@ -79,6 +79,8 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True, rename="pasc
     """Required. The PEM CA certificate of that server."""
     service_account_jwt: str = msgspec.field(name="ServiceAccountJWT", default="")
     """Required. The token with which Lictor asks the API server to review a login."""
+    audiences: tuple[str, ...] = ()
+    """A token must be issued for one of these. Default: for the API server itself."""
 
     # a repr ends up in tracebacks and logs
     @override

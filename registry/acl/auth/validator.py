@@ -119,6 +119,7 @@ class LoginValidator:
             settings.ca_cert,
             settings.service_account_jwt,
         )
+        audiences = {"audiences": settings.audiences} if settings.audiences else {}
         review = await self._web.ask(
             f"{host}/apis/authentication.k8s.io/v1/tokenreviews",
             ca_cert=ca_cert,
@@ -126,13 +127,17 @@ class LoginValidator:
             body={
                 "apiVersion": "authentication.k8s.io/v1",
                 "kind": "TokenReview",
-                "spec": {"token": proof},
+                "spec": {"token": proof, **audiences},
             },
         )
         status = _member(review, "status")
         if status.get("error") or status.get("authenticated") is not True:
             message = f"Kubernetes rejected the token: {status.get('error') or 'not authenticated'}"
             raise PermissionDenied(message)
+        # an authenticator that ignores audiences accepts the token, and does not list them
+        confirmed = status["audiences"] if isinstance(status.get("audiences"), list) else []
+        if audiences and not any(each in confirmed for each in settings.audiences):
+            raise PermissionDenied("Kubernetes accepted the token, but not for Config.Audiences")
         user = _member(status, "user")
         parts = ACCOUNT.fullmatch(str(user.get("username")))
         if parts is None:

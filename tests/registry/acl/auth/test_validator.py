@@ -31,7 +31,7 @@ class Provider:
     def __init__(self, world):
         self.run, self.clock = world.run, world.host("s1").runtime.clock
         self.prover = validator.LoginValidator(self.clock, self)
-        self.requests, self.delay = [], 0.1
+        self.requests, self.bodies, self.delay = [], [], 0.1
         self.documents = {
             "openid-configuration": {"issuer": BASE, "jwks_uri": f"{BASE}/keys"},
             "keys": {"keys": [jwk(KEY, "old")]},
@@ -40,6 +40,7 @@ class Provider:
 
     async def ask(self, url, *, ca_cert, token="", body=None):
         self.requests.append(url)
+        self.bodies.append(body)
         found = self.documents.get(url.rpartition("/")[2])
         await asyncio.sleep(self.delay)
         if found is None:
@@ -281,8 +282,8 @@ def test_logins_that_try_many_keys_take_turns_with_the_event_loop(provider, monk
 # -- Kubernetes ----------------------------------------------------------------------------------
 
 
-def review(provider, username, authenticated=True):
-    status = {"authenticated": authenticated, "user": {"username": username}}
+def review(provider, username, authenticated=True, **more):
+    status = {"authenticated": authenticated, "user": {"username": username}, **more}
     provider.documents["tokenreviews"] = {"status": status}
 
 
@@ -305,6 +306,22 @@ def test_a_token_review_must_report_authenticated(provider):
     review(provider, "system:serviceaccount:default:web", authenticated="false")
     with pytest.raises(PermissionDenied):
         provider.run(provider.prove(provider.token(), KUBERNETES))
+
+
+@pytest.mark.parametrize("found", [["lictor"], ["api", "mesh"]])
+def test_a_token_review_asks_for_the_audiences_of_the_method(provider, found):
+    review(provider, "system:serviceaccount:default:web", audiences=found)
+    assert not provider.refusal(config=KUBERNETES | {"Audiences": ["lictor", "mesh"]})
+    assert list(provider.bodies[0]["spec"]["audiences"]) == ["lictor", "mesh"]
+
+
+@pytest.mark.parametrize("found", [None, [], ["api"], "lictor", {"lictor": 1}, [["lictor"]]])
+def test_a_token_review_must_confirm_an_audience_only_if_the_method_has_some(provider, found):
+    review(provider, "system:serviceaccount:default:web", audiences=found)
+    assert not provider.refusal(config=KUBERNETES)
+    assert "audiences" not in provider.bodies[0]["spec"]
+    with pytest.raises(PermissionDenied):
+        provider.run(provider.prove(provider.token(), KUBERNETES | {"Audiences": ["lictor"]}))
 
 
 def test_reviews_wait_for_a_turn_but_not_for_long(provider):
