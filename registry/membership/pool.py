@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import ceil, log10
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
 from prometheus_client import CollectorRegistry
 
-from lictor.registry.compat.error_text import problem_list
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.logs.path_failures import PathFailures
-from lictor.runtime.tasks import cancel_and_wait
 
 from .addresses import Address, parse_address
 from .config import PoolConfig
@@ -25,15 +22,13 @@ from .coordinates import Coordinate
 from .driver import Driver
 from .effects import PingByStream
 from .errors import (
-    InvalidAddress,
-    JoinFailed,
     KeyringError,
     MembershipError,
     NotRunning,
     UnknownMember,
 )
 from .events import Event, Member, MemberEvent, MemberStatus, NameConflict, QueryReceived
-from .join_errors import join_error, resolve_error
+from .joiner import Joiner, in_turn
 from .key_file import KeyFile
 from .keyring import NONCE_SIZE, Keyring
 from .metrics import MembershipMetrics
@@ -48,16 +43,11 @@ from .swim.member_state import MAX_META
 
 log = structlog.get_logger("membership")
 
-T = TypeVar("T")
-
 DEFAULT_PORT: Final = 8301
 """The port for a join address that has none."""
 
 REJOIN_ATTEMPTS: Final = 16
 """Members from the snapshot that a rejoin tries."""
-
-JOIN_HEAD_START: Final = 0.25
-"""Seconds that a join waits for one address before it also tries the next."""
 
 MAX_RECONNECTS: Final = 4
 """Failed members that get a push-pull at the same time. One may bring many others back."""
@@ -149,7 +139,7 @@ class Pool:
         self._driver: Driver | None = None
         self._core: Serf | None = None
         self._left = False
-        self._joining = asyncio.Lock()
+        self._joiner = Joiner(runtime, default_port)
         self._reconnecting = asyncio.Semaphore(MAX_RECONNECTS)
 
     # -- life ----------------------------------------------------------------------------------
@@ -226,7 +216,7 @@ class Pool:
 
         while True:
             chosen = self._rng.sample(addresses, min(REJOIN_ATTEMPTS, len(addresses)))
-            await self._in_turn(map(rejoin, chosen))
+            await in_turn(map(rejoin, chosen), self._runtime.clock)
             if self.size > 1:
                 return
             log.warning(
@@ -235,19 +225,6 @@ class Pool:
                 members=len(addresses),
             )
             await self._runtime.clock.sleep(self._config.reconnect_interval)
-
-    async def _in_turn(self, attempts: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-        """The results of ``attempts``. One that is slow does not hold up the next."""
-        tasks: list[asyncio.Task[T]] = []
-        try:
-            for attempt in attempts:
-                tasks.append(asyncio.get_running_loop().create_task(attempt))
-                with suppress(TimeoutError):
-                    async with self._runtime.clock.timeout(JOIN_HEAD_START):
-                        await asyncio.wait(tasks[-1:])
-            return await asyncio.gather(*tasks)
-        finally:
-            await cancel_and_wait(*tasks)
 
     def _known(self) -> GossipSnapshot:
         """The current content for the snapshot."""
@@ -276,50 +253,7 @@ class Pool:
         self, addresses: Iterable[str], *, ignore_old: bool = True
     ) -> tuple[int, list[str]]:
         """As :meth:`join`, and also return an error text for each member that was not reached."""
-        serf, driver = self._serf, self._running
-
-        async def join_member(text: str, target: Address) -> str:
-            try:
-                await driver.screen(target)
-                async with self._joining:  # the first pool that is merged decides on the others
-                    serf.ignoring_old_events = ignore_old
-                    try:
-                        await driver.exchange(target, join=True, is_screened=True)
-                    finally:
-                        serf.ignoring_old_events = False
-            except (OSError, MembershipError) as error:
-                return join_error(text, target, error)
-            return ""
-
-        async def join_address(text: str) -> list[str]:
-            try:
-                to = parse_address(text, self._default_port)
-            except InvalidAddress as error:
-                return [resolve_error(text, error)]
-            try:
-                targets = await self._targets(to)
-            except OSError as error:
-                return [join_error(text, to, error)]
-            return await self._in_turn(join_member(text, target) for target in targets)
-
-        errors = [it for each in await self._in_turn(map(join_address, addresses)) for it in each]
-        joined, failures = errors.count(""), list(filter(None, errors))
-        if failures and not joined:
-            raise JoinFailed(problem_list(failures))
-        if joined:
-            serf.intend_to_join()
-            driver.flush()
-        return joined, failures
-
-    async def _targets(self, to: Address) -> list[Address]:
-        """Each address of a name that stands for several members, of which this may be the first.
-
-        Only those of the pool's own family count, because one member may have both kinds.
-        """
-        host, port = to
-        is_ipv6 = ":" in self.address[0]
-        found = [each for each in await self._runtime.resolve(host) if (":" in each) == is_ipv6]
-        return [(each, port) for each in found] if len(found) > 1 else [to]
+        return await self._joiner.join(self._serf, self._running, addresses, ignore_old=ignore_old)
 
     async def members_at(self, address: str) -> list[Member]:
         """The live members of the pool at a join address, without joining it.
