@@ -178,6 +178,24 @@ class NodeService(ServiceFields, frozen=True, kw_only=True):
     ports: tuple[ServicePort, ...] = ()
 
 
+def bare_service(service_id: str, name: str) -> NodeService:
+    """An instance that has only its ID and its service's name."""
+    return NodeService(
+        id=service_id,
+        name=name,
+        tags=None,
+        address="",
+        meta=None,
+        port=0,
+        weights=DEFAULT_WEIGHTS,
+        enable_tag_override=False,
+        proxy=NO_PROXY,
+        connect=NO_CONNECT,
+        create_index=0,
+        modify_index=0,
+    )
+
+
 class ServiceInstance(Record, frozen=True, kw_only=True):
     """A service instance on a node. Primary key: (lower-cased node, instance ID)."""
 

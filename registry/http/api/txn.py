@@ -38,9 +38,6 @@ from lictor.registry.model.commands.txn import (
 )
 from lictor.registry.model.questions.txn import ReadOperations
 from lictor.registry.model.records import (
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
-    NO_PROXY,
     SESSION_CHECK,
     HealthCheck,
     KVEntry,
@@ -48,6 +45,7 @@ from lictor.registry.model.records import (
     Node,
     NodeService,
     Record,
+    bare_service,
 )
 from lictor.registry.model.responses import OperationFailed, Settled
 from lictor.registry.queries import large
@@ -425,17 +423,4 @@ def _service(step: ServiceStep) -> NodeService:
     if step.verb != "get" and (body.id or body.service):
         service = service_of(msgspec.structs.replace(body, meta=None), step.node)
         return msgspec.structs.replace(service, meta=body.meta, modify_index=body.modify_index)
-    return NodeService(
-        id=body.id,
-        name=body.service,
-        tags=None,
-        address="",
-        meta=None,
-        port=0,
-        weights=DEFAULT_WEIGHTS,
-        enable_tag_override=False,
-        proxy=NO_PROXY,
-        connect=NO_CONNECT,
-        create_index=0,
-        modify_index=0,
-    )
+    return bare_service(body.id, body.service)

@@ -41,16 +41,13 @@ from lictor.registry.model.questions.catalog import (
 )
 from lictor.registry.model.records import (
     CRITICAL,
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
-    NO_PROXY,
     PASSING,
     CheckDefinition,
     CheckServiceNode,
     HealthCheck,
     Node,
-    NodeService,
     ServiceInstance,
+    bare_service,
 )
 from lictor.registry.model.responses import (
     CatalogService,
@@ -260,23 +257,7 @@ def dump_nodes(view: View, question: DumpNodes) -> list[NodeDump]:
 
 def _outline(dump: NodeDump) -> NodeDump:
     """Only what the overview counts, and the names by which ACLs filter it."""
-    services = tuple(
-        NodeService(
-            id=it.id,
-            name=it.name,
-            tags=None,
-            address="",
-            meta=None,
-            port=0,
-            weights=DEFAULT_WEIGHTS,
-            enable_tag_override=False,
-            proxy=NO_PROXY,
-            connect=NO_CONNECT,
-            create_index=0,
-            modify_index=0,
-        )
-        for it in metered(dump.services)
-    )
+    services = tuple(bare_service(it.id, it.name) for it in metered(dump.services))
     checks = tuple(
         HealthCheck(
             node=it.node,
