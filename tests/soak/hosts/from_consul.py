@@ -260,7 +260,8 @@ def move_one(hosts, node_ids):
         check_site(hosts)
     for step in STEPS:
         first.attempt(f"{MOVE} | sed '/{step}/q'")
-    assert "answers nothing yet" in first.run(MOVE)
+    assert "answers nothing yet" in (outcome := first.run(MOVE))
+    assert "-uninstall" in outcome
     first.run(f"! {CURL} localhost:8500/v1/status/leader")
     print(first.run(GO_BACK))
     assert check_site(hosts) == node_ids

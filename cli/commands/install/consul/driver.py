@@ -49,6 +49,11 @@ from .record import (
 
 _NO_NEWS = ("skipping ", "bootstrap_expect ")
 """Consul skips those files too, and the move sets that number."""
+_LATER_FAILURE = (
+    "If Lictor fails from now on, Consul stays stopped: other servers may have this one's state.",
+    "Then correct the cause and run this command again. Or return to Consul: run "
+    "`lictor install -uninstall` here, and on every server and client that has moved by then.",
+)
 _COPIED_UNITS = (UNITS / AGENT_UNIT, UNITS / "lictor-shutdown.service")
 
 
@@ -158,6 +163,7 @@ def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> Non
             return
         if reason := move.await_start(timeout):
             echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
+            echo(*_LATER_FAILURE)
         else:
             await_member(config, resolves=False, timeout=timeout)
             ready = verdict(config, resolves=False) if consul.had_names else "is ready."
