@@ -116,7 +116,7 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
 
 
 def _unjoined_datacenters(facts: Facts) -> Iterator[Finding]:
-    """Those that have enrolled servers, none of which gossip knows."""
+    """Find the datacenters that have enrolled servers, none of which gossip knows."""
     waiting: dict[str, list[str]] = defaultdict(list)
     for host in facts.hosts.remote_servers if isinstance(facts.hosts, ManagedHosts) else ():
         is_due = facts.now - host.enrolled_at > JOIN_TIME

@@ -10,7 +10,7 @@ MAX_ADDRESSES: Final = 64
 MEMBER_MISSES: Final = 8
 """Misses in a row of one member, which a lossy link does not explain."""
 TOTAL_MISSES: Final = 12
-"""The same over all members: in a large pool, each one is seldom probed."""
+"""Misses in a row over all members: in a large pool, each member is seldom probed."""
 
 
 class Misses(NamedTuple):

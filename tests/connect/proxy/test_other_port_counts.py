@@ -62,11 +62,11 @@ def test_other_ports_count_as_tcp_whatever_the_declared_protocol(world):
     call(world)
     world.io.outside[OTHER] = world.applications.append
     call(world).send(b"PING\r\n")
-    call(world, "stranger")
+    call(world, "billing")
     call_cache(world)
     assert edges(world) == {
         ("web", "tcp"): (2, 1, 0, 1, 6),
-        ("stranger", "tcp"): (1, 0, 1, 0, 0),
+        ("billing", "tcp"): (1, 0, 1, 0, 0),
         ("db", "tcp"): (1, 1, 0, 0, 0),
     }
 

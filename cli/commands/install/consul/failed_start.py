@@ -37,7 +37,10 @@ def state_holders(node: str, own: State, members: Iterable[Member]) -> list[str]
 
 
 def find_state_holders(consul: Replaced, config: AgentConfig) -> list[str]:
-    """The same for this host, whose agent is stopped. Raises Failure, StorageError or OSError."""
+    """The other servers that may have the state of this host, whose agent is stopped.
+
+    Raises Failure, StorageError or OSError.
+    """
     if not (config.server and (DATA / "raft/raft.db").exists()):  # it opens that before it gossips
         return []
     log = Path(consul.data_dir, GOSSIP_LOG).read_text(errors="replace")
