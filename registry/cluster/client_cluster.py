@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from typing_extensions import override
 
@@ -17,6 +18,10 @@ from lictor.runtime.interfaces import Runtime
 
 from .cluster import Cluster, ClusterParts
 from .server_search import ServerSearch
+
+IS_ELSEWHERE: Final = (
+    "the other agents have its node at another address; unless it has just moved, it is a copy"
+)
 
 
 class ClientCluster(Cluster):
@@ -37,6 +42,8 @@ class ClientCluster(Cluster):
 
     @override
     def _unready(self) -> str:
+        if self._pool.may_be_clone:
+            return IS_ELSEWHERE
         if not self.servers():
             return "it knows no server"
         return "" if self._pool.is_reached else "the other agents do not reach it by gossip"

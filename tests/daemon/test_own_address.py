@@ -4,7 +4,7 @@ import asyncio
 
 from structlog.testing import capture_logs
 
-from lictor.daemon.own_address import watch_addresses
+from lictor.daemon.own_address import OwnAddresses
 from lictor.raft.simulation.world import World
 from lictor.registry.config.templates import InterfaceAddress
 
@@ -20,7 +20,7 @@ def test_an_address_is_reported_while_it_is_gone_unless_the_host_never_had_it():
             return lines
 
         used = ("10.0.0.1", "203.0.113.1")
-        watching = asyncio.create_task(watch_addresses(used, lambda: present, clock))
+        watching = asyncio.create_task(OwnAddresses(used, lambda: present, clock).watch())
         assert await lines_with("10.0.0.1") == []
         [line] = await lines_with("10.0.0.2")
         assert line["log_level"] == "error"

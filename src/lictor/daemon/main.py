@@ -50,7 +50,7 @@ from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
 from .logs.log_file import LogFile
 from .logs.syslog import Syslog
-from .own_address import await_new_address, watch_addresses
+from .own_address import OwnAddresses, await_new_address
 from .supervision.control import ControlSocket
 from .supervision.start_errors import is_permanent
 from .supervision.token_socket import TokenSocket
@@ -251,9 +251,11 @@ async def _serve(
     )
     COLLECTOR.of_process = agent.host.reporter.conditions
     reloads.begin(agent)
-    addresses = (config.listeners.serf_lan.host, config.advertise_lan, config.advertise_wan)
+    lan = {config.listeners.serf_lan.host, config.advertise_lan}
+    addresses = OwnAddresses({*lan, config.advertise_wan}, interface_addresses, runtime.clock)
+    agent.host.has_lost_address = lambda: not lan.isdisjoint(addresses.gone())
     tasks = [
-        loop.create_task(watch_addresses(addresses, interface_addresses, runtime.clock)),
+        loop.create_task(addresses.watch()),
         loop.create_task(_follow_own_address(end, config, runtime, finder)),
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),

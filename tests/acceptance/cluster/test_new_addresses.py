@@ -52,25 +52,25 @@ class Hosts:
 
 
 class Pods(Hosts):
-    """The same inside a network namespace, where nothing answers at a former address."""
+    """Gives agents addresses in a network namespace, where nothing answers at a former address."""
 
     prefix = "10.77.0"
 
     def __init__(self):
         super().__init__()
-        self._ip("link add pods type veth peer name nowhere")
-        self._ip("link set pods up")
-        self._ip("link set nowhere up")
-        self._ip(f"address add {self.prefix}.1/24 dev pods")
+        self.ip("link add pods type veth peer name nowhere")
+        self.ip("link set pods up")
+        self.ip("link set nowhere up")
+        self.ip(f"address add {self.prefix}.1/24 dev pods")
 
     def move(self, agent):
         if agent.host.startswith(self.prefix):
-            self._ip(f"address del {agent.host}/32 dev lo")
+            self.ip(f"address del {agent.host}/32 dev lo")
         super().move(agent)
-        self._ip(f"address add {agent.host}/32 dev lo")
+        self.ip(f"address add {agent.host}/32 dev lo")
 
     @staticmethod
-    def _ip(command):
+    def ip(command):
         subprocess.run(["ip", *command.split()], check=True, timeout=30)
 
 
@@ -160,6 +160,27 @@ def test_servers_that_all_move_find_each_other_by_name(tmp_path):
 
     with closing(Namespace()) as inside:
         inside(restart_all)
+
+
+@pytest.mark.release
+@pytest.mark.needs_root
+def test_a_client_is_not_ready_once_its_host_has_lost_its_address(tmp_path):
+    def lose_address():
+        hosts = Pods()
+        with ProcessCluster(tmp_path, 1, clients=1, timing=()) as cluster:
+            place(cluster, hosts)
+            (client,) = cluster.clients
+            address, client.host = client.host, "127.0.0.1"
+            client.arguments = [*client.arguments, "-client=127.0.0.1"]
+            cluster.launch()
+            until_ready(cluster.agents)
+            hosts.ip(f"address del {address}/32 dev lo")
+            wait_for("503", lambda: readiness(client) == 503, seconds=2.0)
+            hosts.ip(f"address add {address}/32 dev lo")
+            until_ready([client])
+
+    with closing(Namespace()) as inside:
+        inside(lose_address)
 
 
 @pytest.mark.release

@@ -6,7 +6,9 @@ import pytest
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
+from lictor.registry.cluster.client_cluster import IS_ELSEWHERE
 from lictor.registry.membership.serf.core import Serf
+from lictor.registry.server.readiness import IS_COPY
 
 PATH = "/v1/lictor/ready"
 
@@ -103,6 +105,20 @@ async def test_a_client_that_can_only_dial_out_is_never_ready(cluster, world):
         await asyncio.sleep(0.5)
         assert not await cluster.is_ready("c")
     assert await cluster.writes("c")
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"), [("s1", IS_COPY), ("c", IS_ELSEWHERE)], ids=["s1", "c"]
+)
+@simulated(3)
+async def test_a_refused_clone_says_why_it_is_not_ready(cluster, name, reason):
+    await cluster.start_client()
+    await cluster.until_ready()
+    await asyncio.sleep(2.0)  # until the agents have stored their members
+    copy = await cluster.clone(name, "copy")
+    for _ in range(6):
+        await asyncio.sleep(10.0)
+        assert copy.host.unready() == reason
 
 
 @pytest.mark.parametrize("older", ["leader", "follower"])
