@@ -173,6 +173,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         fields={"Invitation": ("services",), "NewToken": ("service",)},
         optional_fields={"ACLToken": ("expiration_offset",)},
     ),
+    13: Additions(),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 
@@ -204,6 +205,8 @@ class Since:
     """Servers follow the cluster's record that the wildcards of gateways are narrow."""
     HOST_SERVICES: Final = 12
     """An invitation can name services."""
+    LASTING_MANUAL_IPS: Final = 13
+    """A service has its manual virtual IPs also while nothing else defines the service."""
 
 
 class NewerFormat(ValueError):

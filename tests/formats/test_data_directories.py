@@ -53,7 +53,7 @@ def assert_has_every_row(server, version, *, is_restored=False):
         it for it in found["virtual-addresses"] if it["Service"] in had_one
     ]
     # it records the format if none is held, and a restore keeps the cluster's own record
-    if is_restored or not released.get("cluster-format"):
+    if is_restored or not any(row["Hold"] for row in released.get("cluster-format", ())):
         found["cluster-format"] = released["cluster-format"] = []
     assert list(differences(released, found)) == []
 

@@ -94,7 +94,7 @@ class RecordFlows(Command, frozen=True, tag="flows"):
 class SetManualVirtualIPs(Command, frozen=True, tag="virtual-ips-set"):
     """Replace the manual virtual IPs of a service, by lower-cased name.
 
-    Result: the services that lost one of them; ``None`` if it has no automatic virtual IP.
+    Result: the services that lost one of them; ``None`` if it can have no virtual IP.
     """
 
     service: str

@@ -140,8 +140,8 @@ class CatalogImporter:
             retained = table.rows.get(row.service)
             if row.manual and (retained is None or retained.manual != row.manual):
                 problem = (
-                    f"{', '.join(row.manual)} must be assigned again when the service has a"
-                    " virtual IP, for which it needs a proxy or a routing entry"
+                    f"{', '.join(row.manual)} must be assigned again, because the service has"
+                    " neither a proxy nor a routing entry"
                 )
                 self._losses.append(Loss("manual virtual IP", row.service, left_out([problem])))
 

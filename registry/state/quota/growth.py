@@ -27,6 +27,7 @@ from lictor.registry.model.commands.mesh import (
     ReplaceIntention,
     SetConfigEntry,
     SetIntention,
+    SetManualVirtualIPs,
     SetServiceIntentions,
 )
 from lictor.registry.model.commands.migration import StageCutover
@@ -54,6 +55,7 @@ from lictor.registry.model.records import (
     ServiceInstance,
     ServiceIntentions,
     SourceIntention,
+    VirtualAddress,
     destination_key,
 )
 from lictor.registry.state.sizes import KeyValue, size_of_key, size_of_record
@@ -112,9 +114,13 @@ def _added(table: Table[R], record: R) -> int:
     return max(0, table.size_of(new) - table.size_of(old)) + table.new_entry_bytes(new)
 
 
-def own_size(_: State, command: Command) -> Iterator[Growth]:
-    """The size of the command itself, for a small record of configuration."""
-    yield Growth("config", size_of_record(command))
+def of_manual_ips(state: State, write: SetManualVirtualIPs) -> Iterator[Growth]:
+    """The growth of a service's virtual addresses. Removing addresses adds nothing."""
+    table = state.virtual_addresses
+    if write.addresses:
+        longest = VirtualAddress(service=write.service, address="255.255.255.254")
+        row = replace(table.rows.get(write.service, longest), manual=write.addresses)
+        yield Growth("catalog", _added(table, row))
 
 
 # -- keys -----------------------------------------------------------------------------------------

@@ -27,6 +27,7 @@ from lictor.registry.model.commands import log_entry
 from lictor.registry.model.commands.acl import DeleteToken, SetAuthMethod, SetPolicy, SetToken
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.cluster import SetFormat
 from lictor.registry.model.commands.federation import CopyPolicies
 from lictor.registry.model.commands.history import RollBackKeys
 from lictor.registry.model.commands.kv import (
@@ -41,6 +42,7 @@ from lictor.registry.model.commands.mesh import (
     DeleteIntention,
     SetConfigEntry,
     SetIntention,
+    SetManualVirtualIPs,
     SetServiceIntentions,
 )
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
@@ -194,6 +196,19 @@ async def test_denying_intentions_are_bounded_too_and_another_team_can_still_den
     assert leader.writes(write("billing", denied), "billing")
     accepted = sum(leader.writes(write(f"api{n}", denied), f"token-{n}") for n in range(100))
     assert 0 < accepted < 20
+
+
+async def test_manual_addresses_are_bounded_and_can_be_removed_from_a_full_state():
+    def assign(number, count=64):
+        addresses = tuple(f"fd00::{number}:{each}" for each in range(count))
+        return SetManualVirtualIPs(f"s{number}", addresses, assigns=True)
+
+    leader = Leader()
+    leader.log.commit(SetFormat(13, hold=False))
+    await leader.flood(assign)
+    assert leader.size < 1.03 * QUOTA
+    assert leader.serves_another_team()
+    assert all(leader.admits(assign(number, 0), "flooder") for number in range(100))
 
 
 async def test_denying_intentions_that_come_and_go_leave_room_for_the_next():

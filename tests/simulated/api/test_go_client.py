@@ -186,7 +186,7 @@ async def test_three_durations_of_entries_are_numbers_unless_text_is_asked_for(u
 
 
 @as_user()
-async def test_a_service_has_manual_virtual_ips_for_as_long_as_a_resolver_names_it(user):
+async def test_a_service_has_manual_virtual_ips_until_they_are_removed(user):
     resolver, ips = {"Kind": "service-resolver", "Name": "db"}, ["10.96.0.7"]
     await user.put("/config", resolver)
     assert (await user.put("/internal/service-virtual-ip", {"Service": "db", "ManualVIPs": ips}))[
@@ -197,7 +197,10 @@ async def test_a_service_has_manual_virtual_ips_for_as_long_as_a_resolver_names_
     await user.put("/config", resolver | {"Name": "web"})
     await user.put("/internal/service-virtual-ip", {"Service": "web", "ManualVIPs": ips})
     await user.ask("DELETE", "/config/service-resolver/web")
-    assert "ManualVirtualIPs" not in (await user.get("/discovery-chain/web"))["Chain"]
+    assert (await user.get("/discovery-chain/web"))["Chain"]["ManualVirtualIPs"] == ips
+    await user.put("/internal/service-virtual-ip", {"Service": "web"})
+    chain = (await user.get("/discovery-chain/web"))["Chain"]
+    assert chain.keys().isdisjoint({"AutoVirtualIPs", "ManualVirtualIPs"})
 
 
 @as_user()
@@ -207,7 +210,7 @@ async def test_virtual_ips_are_shown_and_assigned(user):
     (found,) = await user.get("/health/connect/web")
     virtual = found["Service"]["TaggedAddresses"]["consul-virtual"]
     path, ips = "/internal/service-virtual-ip", ["10.96.0.7"]
-    assert not (await user.put(path, {"ServiceName": "none", "ManualVIPs": ips}))["Found"]
+    assert not (await user.put(path, {"ServiceName": "*", "ManualVIPs": ips}))["Found"]
     await user.put(path, {"ServiceName": "db", "ManualVIPs": ips})
     assert await user.put(path, {"Service": "web", "ManualVIPs": ips}) == {
         "Found": True,

@@ -12,6 +12,7 @@ from lictor.connect.discovery.config_entries import KIND_OF
 from lictor.registry.cluster import tags
 from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import SetFormat
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     EnableEntryVirtualIPs,
@@ -147,6 +148,61 @@ async def test_ordinary_sidecars_get_addresses_once_every_server_is_upgraded(clu
     await cluster.restart("old")
     await eventually(lambda: all_have("web", "db"))
     assert (await cluster.dns("s0", "db.virtual.consul")).rr
+
+
+MANUAL = SetManualVirtualIPs("api", ("10.0.0.9",), assigns=True)
+NO_MANUAL = replace(MANUAL, addresses=())
+LASTING = SetFormat(13, hold=False)
+
+
+def test_manual_addresses_outlast_the_last_instance_only_from_format_13_on():
+    log = Log()
+    log.commit(SetFormat(12, hold=True), sidecar("api"), MANUAL, LAST_GOES)
+    assert (log.commit(MANUAL), addresses(log)) == (None, {})
+    log.commit(sidecar("api"), MANUAL, LASTING)
+    before = dict(log.state.virtual_addresses.rows)
+    for command in (LAST_GOES, FAILOVER, removal(FAILOVER), TRANSPARENT, sidecar("api")):
+        log.commit(command)
+        assert log.state.virtual_addresses.rows == before
+
+
+def test_a_service_without_instances_has_an_address_only_while_it_has_manual_ones():
+    log = Log()
+    assert log.commit(LASTING, MANUAL) == []
+    log.commit(EnableEntryVirtualIPs(any_mode=True))
+    assert set(addresses(log)) == {"api"}
+    assert log.commit(replace(MANUAL, service="db")) == ["api"]
+    assert set(addresses(log)) == {"db"}
+    for _ in range(2):
+        assert (log.commit(replace(NO_MANUAL, service="db")), addresses(log)) == ([], {})
+    log.commit(MANUAL, sidecar("api"), NO_MANUAL)
+    assert set(addresses(log)) == {"api"}
+    log.commit(LAST_GOES)
+    assert addresses(log) == {}
+
+
+@pytest.mark.parametrize("name", ["*", "x" * 193, "a\0b"])
+def test_a_name_that_no_proxy_could_dial_gets_no_manual_address(name):
+    log = Log()
+    assert (log.commit(LASTING, replace(MANUAL, service=name)), addresses(log)) == (None, {})
+
+
+@simulated()
+async def test_manual_addresses_last_once_every_server_is_upgraded(cluster, monkeypatch):
+    async def servers_with_an_address():
+        await asyncio.sleep(10)
+        for command in (sidecar("api"), MANUAL, LAST_GOES):
+            await cluster.apply(command)
+        await asyncio.sleep(5)
+        return sum("api" in addresses(it.machine) for it in cluster.servers.values())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 12)
+        await cluster.form(3)
+    for name in cluster.names:
+        assert await servers_with_an_address() == 0
+        await cluster.restart(name)
+    assert await servers_with_an_address() == 3
 
 
 @pytest.mark.parametrize("version", ["1.8", "1.22"])

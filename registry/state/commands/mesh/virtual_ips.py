@@ -7,6 +7,7 @@ Invariants
         entries lead somewhere; such a service also keeps its address when its last proxy goes.
         With :data:`FOR_MANUAL`, a service that has manual addresses counts as transparent.
         With :data:`FOR_ANY_MODE`, every service does. The other rules remain for older logs.
+        Once format 13 is recorded, a service that has manual addresses always has one.
     V2  Addresses are unique, and do not change while assigned.
 """
 
@@ -28,8 +29,11 @@ from lictor.connect.discovery.config_entries import (
     TerminatingGateway,
     links,
 )
+from lictor.registry.config_entries.validation import fits_handshake
 from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs, SetManualVirtualIPs
+from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import Feature, ServiceInstance, VirtualAddress
+from lictor.registry.state.commands.format_hold import recorded_format
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management, requires
 from lictor.registry.state.quota import growth
@@ -56,7 +60,10 @@ def follow(
     """
     state, table = tx.state, tx.state.virtual_addresses
     for name in sorted(services):
-        if FOR_MANUAL in state.features.rows and name in table.rows and table.rows[name].manual:
+        has_manual = name in table.rows and bool(table.rows[name].manual)
+        if has_manual and _manual_lasts(state):
+            is_due = True
+        elif has_manual and FOR_MANUAL in state.features.rows:
             is_due = _is_reachable(state, name)
         elif FOR_ANY_MODE in state.mesh_features.rows or _is_transparent(state, name):
             is_due = any(state.services.by("connect", name)) or _has_entries(state, name)
@@ -136,13 +143,14 @@ def enable_for_entries(tx: Transaction, write: EnableEntryVirtualIPs) -> bool:
     return True
 
 
-@command(acl=requires("mesh"), growth=growth.own_size, consul_owns=None, timing=None)
+@command(acl=requires("mesh"), growth=growth.of_manual_ips, consul_owns=None, timing=None)
 def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | None:
     """Give the addresses to the service, and take them from any other; see the command."""
     table = tx.state.virtual_addresses
-    own = table.rows.get(command.service)
+    own, lasts = table.rows.get(command.service), _manual_lasts(tx.state)
     if own is None:
-        if not (command.assigns and _is_reachable(tx.state, command.service)):
+        may_wait = lasts and command.service != WILDCARD and fits_handshake(command.service)
+        if not (may_wait or (command.assigns and _is_reachable(tx.state, command.service))):
             return None
         if not command.addresses:
             return []
@@ -154,7 +162,14 @@ def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | Non
         row = table.rows[name]
         tx.put(table, replace(row, manual=tuple(each for each in row.manual if each not in taken)))
     tx.put(table, replace(own, manual=command.addresses))
+    if lasts:
+        follow(tx, {own.service, *owners})
     return sorted(owners)
+
+
+def _manual_lasts(state: State) -> bool:
+    """See V1. Every server records the format at the same index, and a restore keeps it."""
+    return recorded_format(state) >= Since.LASTING_MANUAL_IPS
 
 
 def _is_reachable(state: State, name: str) -> bool:
