@@ -1,0 +1,1 @@
+"""The program in the Helm chart's Deployment ``lictor-admin``, which sets the cluster up."""

@@ -1,0 +1,120 @@
+{{/* What the set-up makes in the cluster. cli/image/chart/ reads these settings. */}}
+{{- define "lictor.setup" }}
+init:
+  - -datacenter={{ .Values.datacenter }}
+  {{- range until (int .Values.servers.count) }}
+  - -server=lictor-server-{{ . }}=lictor-server-{{ . }}.lictor-server.{{ $.Release.Namespace }}.svc
+  {{- end }}
+group:
+  NamePrefix: k8s-
+  MaxHosts: 10000
+  RemoveAfter: 1h
+  Addresses: ["lictor.{{ .Release.Namespace }}.svc:8300"]
+authMethod:
+  Name: pods
+  Type: kubernetes
+  MaxTokenTTL: 1h0m0s
+  Config:
+    Audiences: [lictor]
+bindingRules:
+  - BindName: ${serviceaccount.name}--${serviceaccount.namespace}
+    Selector: serviceaccount.namespace not matches "--|-sidecar-proxy$"
+  {{- range $name, $namespace := .Values.names }}
+  - BindName: {{ quote $name }}
+    Selector: serviceaccount.namespace == {{ quote $namespace }} and serviceaccount.name == {{ quote $name }}
+  {{- end }}
+tokens:
+  lictor-pod-mesh: service "lictor-pod-mesh" { policy = "write" }
+  {{- if .Values.sync.enabled }}
+  lictor-catalog-sync: |
+    node "k8s-sync" { policy = "write" }
+    service_prefix "" { policy = "write" }
+    key_prefix "lictor/sync/" { policy = "write" }
+    session_prefix "" { policy = "write" }
+  {{- else }}
+  lictor-catalog-sync: ""
+  {{- end }}
+{{- end }}
+{{- $settings := include "lictor.setup" . | fromYaml | toJson }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: lictor-admin}
+data:
+  setup.json: {{ quote $settings }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: lictor-admin}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: lictor-admin}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [lictor-management, lictor-agent, lictor-pod-mesh, lictor-catalog-sync]
+    verbs: [get, update]
+  - {apiGroups: [""], resources: [secrets], resourceNames: [lictor-reviewer], verbs: [get]}
+  - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list, patch]} # annotations
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: lictor-admin}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: lictor-admin}
+subjects:
+  - {kind: ServiceAccount, name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
+---
+# The servers verify the pods' tokens with this account.
+{{ include "lictor.clusterAccount" (list . "lictor-reviewer") }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: lictor-reviewer}
+rules:
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+  - {apiGroups: [""], resources: [serviceaccounts], verbs: [get]}
+---
+# Kubernetes fills this Secret.
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: lictor-reviewer
+  annotations: {kubernetes.io/service-account.name: lictor-reviewer}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: lictor-admin}
+spec:
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{ include "lictor.labels" "admin" }}
+  template:
+    metadata:
+      labels: {{ include "lictor.labels" "admin" }}
+      annotations:
+        lictor/files: {{ sha256sum $settings | quote }}
+    spec:
+      {{- include "lictor.pod" . | nindent 6 }}
+      {{- include "lictor.user" 60087 | nindent 6 }}
+      serviceAccountName: lictor-admin
+      containers:
+        - name: admin
+          {{- include "lictor.container" . | nindent 10 }}
+          command: [dumb-init, --, python3, -m, lictor.cli.image.chart, /chart/setup.json]
+          env: {{- include "lictor.client" (list . "/run/lictor") | nindent 12 }}
+          readinessProbe:
+            exec: {command: [test, -e, /run/lictor/ready]}
+            periodSeconds: 3
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          volumeMounts:
+            - {name: chart, mountPath: /chart}
+            - {name: scratch, mountPath: /run/lictor}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: chart, configMap: {name: lictor-admin}}
+        - {name: scratch, emptyDir: {medium: Memory}}
+        - {name: tmp, emptyDir: {medium: Memory}}

@@ -1,0 +1,107 @@
+{{- $config := dict "default_intention_policy" .Values.defaultIntention }}
+{{- if .Values.sync.enabled }}
+{{- $_ := set $config "addresses" (dict "dns" "0.0.0.0") }}
+{{- end }}
+{{- $files := dict "server.sh" (.Files.Get "files/server.sh") "chart.json" (toJson $config) "values.json" (toJson (default dict .Values.servers.config)) }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: lictor-server}
+data: {{- toYaml $files | nindent 2 }}
+---
+# The servers join each other by this name, before any is ready.
+apiVersion: v1
+kind: Service
+metadata: {name: lictor-server}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ include "lictor.labels" "server" }}
+  ports:
+    - {name: gossip, port: 8301}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: lictor
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{ include "lictor.labels" "server" }}
+  ports:
+    - {name: https, port: 8501}
+    - {name: server, port: 8300}
+    - {name: gossip, port: 8301}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: lictor-server}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ include "lictor.labels" "server" }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: lictor-server}
+spec:
+  serviceName: lictor-server
+  replicas: {{ .Values.servers.count }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ include "lictor.labels" "server" }}
+  template:
+    metadata:
+      labels: {{ include "lictor.labels" "server" }}
+      annotations:
+        lictor/files: {{ toJson $files | sha256sum | quote }}
+    spec:
+      {{- include "lictor.pod" . | nindent 6 }}
+      {{- include "lictor.user" 60087 | nindent 6 }}
+      automountServiceAccountToken: false
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ . }}
+                labelSelector:
+                  matchLabels: {{ include "lictor.labels" "server" }}
+            {{- end }}
+      containers:
+        - name: server
+          {{- include "lictor.container" . | nindent 10 }}
+          command: [dumb-init, --single-child, --, sh, /chart/server.sh]
+          args:
+            - -config-file=/chart/chart.json
+            - -config-file=/chart/values.json
+            - -bind=$(POD_IP)
+            - -retry-join=lictor-server.{{ .Release.Namespace }}.svc
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- include "lictor.client" (list . "/management") | nindent 12 }}
+          {{- include "lictor.probes" . | nindent 10 }}
+          resources: {{ toJson .Values.servers.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: chart, mountPath: /chart}
+            - {name: management, mountPath: /management}
+            - {name: scratch, mountPath: /run/lictor}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: chart, configMap: {name: lictor-server}}
+        # A server with data starts without this Secret.
+        - {name: management, secret: {secretName: lictor-management, optional: true, defaultMode: 0440}}
+        - {name: scratch, emptyDir: {medium: Memory}}
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.servers.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.servers.storage }}}

@@ -1,0 +1,40 @@
+# Lictor's container image, with its tag or digest. Required.
+image: ""
+# The names of Secrets for pulling the image.
+imagePullSecrets: []
+
+# Fixed at the first installation.
+datacenter: dc1
+
+servers:
+  count: 3
+  # Each server's volume. An empty class is the cluster's default.
+  storage: 10Gi
+  storageClass: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  # More settings, as in an agent's JSON file. Keep secrets out of them.
+  config: {}
+
+# The agent on each node.
+agents:
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  config: {}
+
+# The Service "lictor", by which hosts and HTTPS clients reach the servers.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# What happens to a call that no intention covers: allow or deny.
+defaultIntention: allow
+
+# A pod's service name is ACCOUNT--NAMESPACE. With {web: shop}, the account web of the namespace shop is the service web.
+names: {}
+
+# The catalog sync.
+sync:
+  enabled: false
+  # More flags of `lictor sync kubernetes`.
+  args: []
