@@ -109,6 +109,7 @@ nav:
           - reference/registration.md
           - reference/run.md
           - reference/docker.md
+          - reference/pods.md
           - reference/dns.md
           - reference/dns-resolvers.md
           - reference/kubernetes.md

@@ -138,3 +138,29 @@ def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
 
     flags["critical_after"] = flags["critical_after"] or 0.0
     run_kubernetes_sync(agent.settings, **flags)
+
+
+@sync.command("pods", summary="Tell a node's sidecars about the pods", http=Http.CLIENT)
+@flag("-node", TEXT, "The name of this Kubernetes node.", default="")
+@flag("-data-dir", TEXT, "The folder that the sidecars read.", default="/run/lictor-mesh/sync")
+@flag(
+    "-name",
+    TEXT,
+    "NAME=NAMESPACE: the service account NAME of that namespace is the service NAME. Repeatable.",
+    multiple=True,
+)
+@flag("-listen", TEXT, "The address of /ready and /metrics, such as :8080.", default="")
+@flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
+@flag("-log-json", BOOL, "Log in JSON.")
+def pods(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+    """Tell the sidecars on a Kubernetes node about the pods and Services of the mesh.
+
+    The Helm chart runs it beside each node's agent. It only reads from Kubernetes, and needs the
+    extra k8s.
+
+    $ lictor sync pods -node=worker-1
+    """
+    limit_arguments(args, 0)
+    from lictor.sync.pods.main import run_pod_sync
+
+    run_pod_sync(agent.settings, **flags)

@@ -228,6 +228,10 @@ class ContainerPorts:
     """The sidecar's listener for all other TCP ports; 0 if those are closed to the mesh too."""
     excluded: Sequence[int] = ()
     """The TCP ports that do not lead to that listener."""
+    declared: int = 0
+    """A port that leads to the listener ``sidecar`` instead."""
+    needs_mark: bool = True
+    """Whether only a call with :data:`MESH_DSCP` reaches the sidecar. A cloud may clear it."""
 
 
 def container_inbound(
@@ -242,6 +246,7 @@ def container_inbound(
     """
     reset = "tcp flags & rst == 0 reject with tcp reset"
     marked = [f"{_SYN} {family} dscp {MESH_DSCP}" for family in ("ip", "ip6")]
+    marked = marked if ports.needs_mark else [_SYN]
     hosts = [(_family(at), at, port) for at in ports.gateways for port in ports.for_host]
     own = [f"tcp dport {ports.sidecar}"] if ports.sidecar else []
     redirection = []
@@ -253,6 +258,7 @@ def container_inbound(
             "fib daddr type != local accept",
             "ip daddr 127.0.0.0/8 accept",
             *(f"tcp dport {port} accept" for port in sorted(direct)),
+            *(f"tcp dport {it} redirect to :{ports.sidecar}" for it in [ports.declared] if it),
             *(f"{each} redirect to :{ports.other_ports}" for each in marked),
         ]
     log = f"meta l4proto udp limit rate 20/second log group {UDP_LOG_GROUP} snaplen 64"

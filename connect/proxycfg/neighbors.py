@@ -33,6 +33,15 @@ OWN_ADDRESSES: Final = "lictor_container_addresses"
 directly, which spares the catalog those writes."""
 
 
+class ServicePort(Struct, frozen=True):
+    """A port of a Kubernetes Service. Kubernetes, and not the catalog, chooses its pods."""
+
+    addresses: tuple[Address, ...]
+    backends: tuple[tuple[str, str, int], ...]
+    """The proxy ID, the host and the port of each pod."""
+    is_declared: bool
+
+
 class Neighbors(Struct, frozen=True):
     """What one proxy can reach in its own networks."""
 
@@ -45,6 +54,8 @@ class Neighbors(Struct, frozen=True):
     """By proxy ID."""
     containers: dict[str, tuple[Neighbor, ...]] = field(default_factory=dict)
     """The running containers, by service. A sidecar of 0.5.0 gives none."""
+    service_ports: dict[str, tuple[ServicePort, ...]] = field(default_factory=dict)
+    """By the service of their pods."""
 
     @classmethod
     def parse(cls, text: str) -> Neighbors:
@@ -77,6 +88,8 @@ class Neighbors(Struct, frozen=True):
             identity=identity if containers else "",
         )
         yield from parts
+        for front in self.service_ports.get(upstream.name, ()) if clusters else ():
+            yield _part_behind(front, upstream, identity)
         others = [each for each in containers if each.proxy_id != own_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
@@ -132,15 +145,31 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
         Endpoint(host=each.hosts[0], port=port, identity=identity, service_id=each.proxy_id)
         for each in [each for each in serving if each.proxy_id in healthy] or serving
     )
-    sni = whole.clusters[whole.order[0]].sni
-    cluster = Cluster(name=whole.name, sni=sni, endpoints=endpoints, identity=identity)
+    addresses = tuple(Address(host=it, port=port) for it in whole.virtual_addresses)
+    part = replace(_as_part(whole, f"port-{port}"), neighbor_addresses=addresses)
+    return _as_tcp(part, endpoints, identity)
+
+
+def _part_behind(front: ServicePort, whole: Upstream, identity: str) -> Upstream:
+    """The calls to a Service's port. Routes apply only if it leads to the declared port."""
+    part = replace(_as_part(whole, str(front.addresses[0])), neighbor_addresses=front.addresses)
+    endpoints = tuple(
+        Endpoint(host=host, port=port, identity=identity, service_id=proxy_id)
+        for proxy_id, host, port in front.backends
+    )
+    if not front.is_declared:
+        return _as_tcp(part, endpoints, identity)
+    if is_routed(whole):
+        return part
+    clusters = {name: replace(it, endpoints=endpoints) for name, it in whole.clusters.items()}
+    return replace(part, clusters=clusters, ejection=Ejection(max_failures=0))
+
+
+def _as_tcp(part: Upstream, endpoints: tuple[Endpoint, ...], identity: str) -> Upstream:
+    sni = part.clusters[part.order[0]].sni
+    cluster = Cluster(name=part.name, sni=sni, endpoints=endpoints, identity=identity)
     return replace(
-        _as_part(whole, f"port-{port}"),
-        protocol=TCP,
-        chain=None,
-        clusters={cluster.name: cluster},
-        order=(cluster.name,),
-        neighbor_addresses=tuple(Address(host=it, port=port) for it in whole.virtual_addresses),
+        part, protocol=TCP, chain=None, clusters={part.name: cluster}, order=(part.name,)
     )
 
 

@@ -62,7 +62,8 @@ class AdminServer:
     It accepts by itself: an ``asyncio.Server`` that closes drops what it has just accepted.
     """
 
-    def __init__(self, address: Address, get: Get) -> None:
+    def __init__(self, address: Address, get: Get, timeout: float = TIMEOUT) -> None:
+        self._timeout = timeout
         self._address = address
         self._get = get
         self._loop = asyncio.get_running_loop()
@@ -128,7 +129,7 @@ class AdminServer:
         reader, writer = await asyncio.open_connection(sock=accepted)
         # these mean a client that left, stalled or sent no HTTP
         with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError):
-            async with asyncio.timeout(TIMEOUT):
+            async with asyncio.timeout(self._timeout):
                 method, _, rest = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
                 path = rest.partition(b" ")[0].partition(b"?")[0]
                 status, content_type, body = await self._answer(method, path)

@@ -12,6 +12,7 @@ from lictor.connect.records import (
     KEYS_REFUSED_NOTE,
     LOOPBACK_NOTE,
     OPEN_NOTE,
+    POD_MESH_SERVICE,
     READY_CHECK,
     RUN_PREFIX,
 )
@@ -110,11 +111,18 @@ def stopped_restarts(facts: Facts) -> Iterator[Finding]:
 
 
 def docker_meshes(facts: Facts) -> Iterator[Finding]:
-    """Each Docker sync with -mesh runs, and has no problem with a container."""
+    """Each sync of a mesh runs, and has no problem with a container or a pod."""
     for it in metered(known(facts.instances)):
         own = (each for each in it.checks if each.check_id == it.service.id)
-        for check in own if it.service.name == DOCKER_MESH_SERVICE else ():
-            if check.status == "critical":
+        is_pods = it.service.name == POD_MESH_SERVICE
+        for check in own if is_pods or it.service.name == DOCKER_MESH_SERVICE else ():
+            if check.status == "critical" and is_pods:
+                yield warning(
+                    it.node.name,
+                    "its sync of pods does not report, so its pods may not find newer ones",
+                    "Read the log of the container sync in the agent's pod on that node.",
+                )
+            elif check.status == "critical":
                 deregister = command_line("lictor services deregister -id={}", it.service.id)
                 yield warning(
                     it.node.name,
@@ -127,7 +135,7 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
                 for line in metered(check.notes.splitlines()):
                     container, _, reason = line.partition(": ")
                     finding = error if Gap.parse(line) else warning
-                    fix = "See docs/reference/docker.md#the-mesh."
+                    fix = f"See docs/reference/{'pods.md' if is_pods else 'docker.md#the-mesh'}."
                     yield finding(f"{container} on {it.node.name}", reason, fix)
 
 

@@ -21,6 +21,7 @@ from lictor.process.terminal import echo, echo_data
 
 from .envoy import envoy
 from .grpc_bootstrap import grpc_bootstrap
+from .inject import inject
 from .node_proxy import node_proxy
 from .proxy import proxy
 from .proxy_status import proxy_status
@@ -50,6 +51,7 @@ connect.add_command(envoy)
 connect.add_command(proxy_status)
 connect.add_command(grpc_bootstrap)
 connect.add_command(redirect_traffic)
+connect.add_command(inject)
 connect.add_command(set_protocol)
 connect.add_command(edges)
 connect.add_command(stat)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from functools import partial
 from http import HTTPStatus
 from math import inf
+from ssl import SSLContext
 from typing import Final, NamedTuple
 
 import structlog
@@ -52,7 +53,15 @@ def excerpt(data: bytes) -> str:
     return text and f": {text}"
 
 
-async def probe(runtime: Runtime, address: Address, check: str) -> Result:
+async def probe(
+    runtime: Runtime,
+    address: Address,
+    check: str,
+    *,
+    timeout: float = PROBE_TIMEOUT,
+    headers: Mapping[str, str] | None = None,
+    tls: SSLContext | None = None,
+) -> Result:
     """Check the program at ``address``. ``check`` is the value of ``-check``."""
     if check == "none":
         return Result("passing", "The program is not checked")
@@ -60,10 +69,10 @@ async def probe(runtime: Runtime, address: Address, check: str) -> Result:
         return await _probe_grpc(runtime, address, check.partition(":")[2])
     what = f"TCP {address}" if check == "tcp" else f"GET {address}{check}"
     try:
-        async with runtime.clock.timeout(PROBE_TIMEOUT):
-            status, body = await _exchange(runtime.network, address, check)
+        async with runtime.clock.timeout(timeout):
+            status, body = await _exchange(runtime.network, address, check, headers or {}, tls)
     except TimeoutError:
-        return Result("critical", f"{what}: no response in {PROBE_TIMEOUT:g}s")
+        return Result("critical", f"{what}: no response in {timeout:g}s")
     except OSError as error:
         return Result("critical", f"{what}: {os_reason(error)}")
     if status is None:
@@ -84,21 +93,25 @@ async def _probe_grpc(runtime: Runtime, address: Address, service: str) -> Resul
     return Result(result.status, result.output)
 
 
-async def _exchange(network: Network, address: Address, check: str) -> tuple[int | None, bytes]:
+async def _exchange(
+    network: Network, address: Address, check: str, given: Mapping[str, str], tls: SSLContext | None
+) -> tuple[int | None, bytes]:
     reader = asyncio.StreamReader()
     new = partial(asyncio.StreamReaderProtocol, reader)
     if address.path:
         writer, _ = await asyncio.get_running_loop().create_unix_connection(new, address.path)
     else:
-        writer, _ = await network.connect_stream(
+        writer, protocol = await network.connect_stream(
             new, address.host, address.port, timeout=PROBE_TIMEOUT
         )
+        if tls is not None:  # a failure closes the connection
+            writer = await asyncio.get_running_loop().start_tls(writer, protocol, tls) or writer
     with closing(writer), closing(Message()) as response:
         if check == "tcp":
             return None, b""
         host = "localhost" if address.path else str(address)
         headers = {"Host": host, "User-Agent": "lictor-run", "Connection": "close"}
-        writer.write(request_head("GET", check, headers))
+        writer.write(request_head("GET", check, {**headers, **given}))
         start = b""
         while not response.complete:
             response.feed(await reader.read(65536))

@@ -15,7 +15,7 @@ from lictor.runtime.kubeconfig import BadKubeconfig, Connection, Kubeconfig
 
 from .errors import KubernetesError, SyncError
 from .external_names import Write
-from .objects import Metadata, Node, Object, Service, Versioned
+from .objects import EndpointSlice, Metadata, Node, Object, Versioned
 from .term import log
 
 T = TypeVar("T")
@@ -123,17 +123,17 @@ class Kubernetes:
         """List one object."""
         decode(self._call(_lister(kind, namespace), limit=1), Page)
 
-    def pages(self, kind: type, namespace: str) -> Iterator[Page]:
+    def pages(self, kind: type, namespace: str, **selectors: str) -> Iterator[Page]:
         """The pages of one consistent list. An empty ``namespace`` stands for all."""
-        more: dict[str, str] = {}
+        more = selectors
         while True:
             page = decode(self._call(_lister(kind, namespace), limit=PAGE_SIZE, **more), Page)
             yield page
             if not page.metadata.next_page:
                 return
-            more = {"_continue": page.metadata.next_page}
+            more = selectors | {"_continue": page.metadata.next_page}
 
-    def watch(self, kind: type, namespace: str, version: str) -> Iterator[Event]:
+    def watch(self, kind: type, namespace: str, version: str, **selectors: str) -> Iterator[Event]:
         """The events after ``version``, until the server ends the watch."""
         with self._errors():
             response = self._open(
@@ -143,6 +143,7 @@ class Kubernetes:
                 allow_watch_bookmarks=True,
                 timeout_seconds=WATCH_SECONDS,
                 _request_timeout=(TIMEOUT[0], WATCH_SECONDS * 1.25),
+                **selectors,
             )
             try:
                 rest = b""
@@ -219,9 +220,9 @@ class Kubernetes:
 def _lister(kind: type, namespace: str) -> _Method:
     if kind is Node:
         return _Method("list_node")
-    group, name = (
-        ("CoreV1Api", "service") if kind is Service else ("DiscoveryV1Api", "endpoint_slice")
-    )
+    group, name = "CoreV1Api", kind.__name__.lower()
+    if kind is EndpointSlice:
+        group, name = "DiscoveryV1Api", "endpoint_slice"
     if namespace:
         return _Method(f"list_namespaced_{name}", (namespace,), group)
     return _Method(f"list_{name}_for_all_namespaces", (), group)

@@ -7,10 +7,10 @@ from typing import Final, Generic, TypeVar
 
 from .api import Kubernetes, decode
 from .errors import KubernetesError
-from .objects import EndpointSlice, Node, Service, Versioned
-from .term import Term, log
+from .objects import EndpointSlice, Node, Pod, Service, Versioned
+from .term import Tasks, log
 
-T = TypeVar("T", Service, EndpointSlice, Node)
+T = TypeVar("T", Service, EndpointSlice, Node, Pod)
 
 GONE: Final = 410
 MIN_WATCH: Final = 0.5
@@ -24,8 +24,15 @@ class Informer(Generic[T]):
     """
 
     def __init__(
-        self, api: Kubernetes, kind: type[T], namespace: str, term: Term, changed: threading.Event
+        self,
+        api: Kubernetes,
+        kind: type[T],
+        namespace: str,
+        term: Tasks,
+        changed: threading.Event,
+        **selectors: str,
     ) -> None:
+        self._selectors = selectors
         self._api = api
         self._kind: type[T] = kind
         self._namespace = namespace
@@ -63,7 +70,7 @@ class Informer(Generic[T]):
 
     def _list(self) -> None:
         objects, version = {}, ""
-        for page in self._api.pages(self._kind, self._namespace):
+        for page in self._api.pages(self._kind, self._namespace, **self._selectors):
             self._term.require()
             version = page.metadata.resource_version
             for item in page.items or ():
@@ -78,7 +85,7 @@ class Informer(Generic[T]):
     def _watch(self) -> None:
         objects = self._objects
         assert objects is not None, "a version comes from a list"
-        for event in self._api.watch(self._kind, self._namespace, self._version):
+        for event in self._api.watch(self._kind, self._namespace, self._version, **self._selectors):
             self._term.require()
             metadata = decode(event.object, Versioned).metadata
             key = metadata.namespace, metadata.name

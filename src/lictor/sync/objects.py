@@ -49,6 +49,7 @@ class Port(Object, frozen=True):
     name: str | None = None
     port: int | None = None
     node_port: int = 0
+    protocol: str = "TCP"
 
 
 class ServiceSpec(Object, frozen=True):
@@ -59,10 +60,13 @@ class ServiceSpec(Object, frozen=True):
     external_ips: tuple[str, ...] = field(name="externalIPs", default=())
     external_name: str = ""
     publish_not_ready_addresses: bool = False
+    cluster_ips: tuple[str, ...] = field(name="clusterIPs", default=())
+    session_affinity: str = ""
+    internal_traffic_policy: str = ""
 
 
 class Ingress(Object, frozen=True):
-    """An address of a load balancer."""
+    """An address of a load balancer or a Pod."""
 
     ip: str = ""
     hostname: str = ""
@@ -150,3 +154,39 @@ class Node(Object, frozen=True):
 
     metadata: NodeMetadata
     status: NodeStatus = NodeStatus()
+
+
+class PodContainer(Object, frozen=True):
+    """A container of a Pod."""
+
+    name: str
+    args: tuple[str, ...] = ()
+
+
+class PodSpec(Object, frozen=True):
+    """The ``spec`` of a Pod."""
+
+    node_name: str = ""
+    init_containers: tuple[PodContainer, ...] = ()
+
+
+class PodCondition(Object, frozen=True):
+    """A condition of a Pod, such as ``Ready``."""
+
+    type: str
+    status: str
+
+
+class PodStatus(Object, frozen=True):
+    """The ``status`` of a Pod."""
+
+    phase: str = ""
+    conditions: tuple[PodCondition, ...] = ()
+    addresses: tuple[Ingress, ...] = field(name="podIPs", default=())
+
+
+class Pod(Versioned, frozen=True):
+    """A Pod."""
+
+    spec: PodSpec = PodSpec()
+    status: PodStatus = PodStatus()

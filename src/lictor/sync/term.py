@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
+from typing_extensions import override
 
 from lictor.client import Client, ClientClosed, ClientError, HeldLock, Op, TransactionFailed, Watch
 from lictor.runtime.backoff import Backoff
@@ -32,43 +33,19 @@ class Ended(Exception):
     """The lock was lost or is being released. Nothing more may be written."""
 
 
-class Term:
-    """The work that is done under ``lock``. ``now`` is a monotonic clock, in seconds."""
+class Tasks:
+    """Threads that repeat their steps until the end. ``now`` is a monotonic clock, in seconds."""
 
-    def __init__(
-        self,
-        lock: HeldLock[threading.Event],
-        now: Callable[[], float],
-        health: Health | None = None,
-    ) -> None:
+    def __init__(self, now: Callable[[], float], health: Health | None = None) -> None:
         self.health = health or Health()
-        self.lock = lock
         self.now = now
         self.ended = threading.Event()
-        self._watches: set[Watch[Any]] = set()
         self.crash: Exception | None = None
-        """A bug in a thread. It ends the term, and then the process."""
-
-    def end(self) -> None:
-        """End the term's threads, also those that wait for a change in the catalog."""
-        self.ended.set()
-        for watch in self._watches.copy():
-            watch.close()
-
-    @contextmanager
-    def watching(self, watch: Watch[T]) -> Iterator[Watch[T]]:
-        """``watch``, which is closed when the block or the term ends."""
-        self._watches.add(watch)
-        try:
-            self.require()
-            yield watch
-        finally:
-            self._watches.discard(watch)
-            watch.close()
+        """A bug in a thread. It ends the other threads, and then the process."""
 
     def require(self) -> None:
-        """Raise :class:`Ended` unless the lock is still held."""
-        if self.ended.is_set() or self.lock.lost.is_set():
+        """Raise :class:`Ended` after the end."""
+        if self.ended.is_set():
             raise Ended
 
     def pause(self, seconds: float) -> None:
@@ -76,20 +53,8 @@ class Term:
         self.ended.wait(seconds)
         self.require()
 
-    def write_keys(self, client: Client, operations: Sequence[Op]) -> None:
-        """Apply ``operations`` in batches, which the servers refuse once the lock is lost."""
-        fence = Op.check_session(self.lock.key, self.lock.session)
-        for at in range(0, len(operations), MAX_OPERATIONS):
-            self.require()
-            try:
-                client.kv.transaction(fence, *operations[at : at + MAX_OPERATIONS])
-            except TransactionFailed as error:
-                if 0 in error.errors:
-                    raise Ended from error
-                raise
-
     def repeat(self, task: str, step: Callable[[], None], *, is_vital: bool = False) -> None:
-        """Call ``step`` in a new thread until the term ends, with a backoff after a failure.
+        """Call ``step`` in a new thread until the end, with a backoff after a failure.
 
         While a vital task fails the copy is not ready, and in time it gives up the lock.
         """
@@ -118,6 +83,55 @@ class Term:
         except Exception as error:  # noqa: BLE001  (the main thread raises it)
             self.crash = error
             self.ended.set()
+
+
+class Term(Tasks):
+    """The work that is done under ``lock``."""
+
+    def __init__(
+        self,
+        lock: HeldLock[threading.Event],
+        now: Callable[[], float],
+        health: Health | None = None,
+    ) -> None:
+        super().__init__(now, health)
+        self.lock = lock
+        self._watches: set[Watch[Any]] = set()
+
+    def end(self) -> None:
+        """End the term's threads, also those that wait for a change in the catalog."""
+        self.ended.set()
+        for watch in self._watches.copy():
+            watch.close()
+
+    @contextmanager
+    def watching(self, watch: Watch[T]) -> Iterator[Watch[T]]:
+        """``watch``, which is closed when the block or the term ends."""
+        self._watches.add(watch)
+        try:
+            self.require()
+            yield watch
+        finally:
+            self._watches.discard(watch)
+            watch.close()
+
+    @override
+    def require(self) -> None:
+        """Raise :class:`Ended` unless the lock is still held."""
+        if self.ended.is_set() or self.lock.lost.is_set():
+            raise Ended
+
+    def write_keys(self, client: Client, operations: Sequence[Op]) -> None:
+        """Apply ``operations`` in batches, which the servers refuse once the lock is lost."""
+        fence = Op.check_session(self.lock.key, self.lock.session)
+        for at in range(0, len(operations), MAX_OPERATIONS):
+            self.require()
+            try:
+                client.kv.transaction(fence, *operations[at : at + MAX_OPERATIONS])
+            except TransactionFailed as error:
+                if 0 in error.errors:
+                    raise Ended from error
+                raise
 
 
 class Retries:

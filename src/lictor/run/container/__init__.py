@@ -1,1 +1,1 @@
-"""The sidecar that ``lictor sync docker -mesh`` runs in the network of a container."""
+"""The sidecar that ``lictor sync docker -mesh`` runs for a container. Pods have it too."""

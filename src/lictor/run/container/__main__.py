@@ -10,9 +10,9 @@ import time
 import msgspec
 
 from lictor.connect.firewall.kernel import FirewallError
-from lictor.sync.docker.sidecar_settings import LOG_TIME, Settings
+from lictor.sync.docker.sidecar_settings import LOG_TIME, USER, Settings
 
-from .network import USER, capture
+from .network import capture
 
 
 def main() -> None:

@@ -7,6 +7,7 @@ import re
 import socket
 from collections import defaultdict
 from contextlib import suppress
+from hashlib import sha256
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +17,13 @@ import msgspec
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
 from lictor.connect.firewall.netlink import logged_ports
-from lictor.connect.proxycfg.neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
+from lictor.connect.proxycfg.neighbors import (
+    INBOUND_PORT,
+    NEIGHBORS,
+    OWN_ADDRESSES,
+    Neighbors,
+    ServicePort,
+)
 from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor, Snapshot
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
@@ -31,6 +38,7 @@ from lictor.sync.docker.sidecar_settings import (
     DROPPED_UDP,
     OTHER_PORTS,
     SIDECAR_PORT,
+    Front,
     Settings,
     Table,
 )
@@ -65,7 +73,24 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
                 public=(*one.public, SIDECAR_PORT),
             )
             containers[one.service] += (neighbor,)
-    return Neighbors(dict(services), sidecars, dict(containers))
+    fronts: dict[str, tuple[ServicePort, ...]] = defaultdict(tuple)
+    for front in table.fronts:
+        fronts[front.service] += (_service_port(front, settings.proxy_id),)
+    return Neighbors(dict(services), sidecars, dict(containers), dict(fronts))
+
+
+def _service_port(front: Front, own: str) -> ServicePort:
+    """``front`` for the sidecar ``own``, which on loopback can call only its public listener."""
+    backends = [it for it in front.backends if it[0] != own]
+    if len(backends) < len(front.backends):
+        if front.is_declared:
+            backends += [(own, it[1], SIDECAR_PORT) for it in front.backends if it[0] == own]
+        elif not backends:  # the node sends the call back through the pod's interface
+            backends = [(own, front.hosts[0], front.port)]
+    if front.is_sticky and backends:
+        backends = [max(backends, key=lambda it: sha256(f"{own} {it[0]}".encode()).digest())]
+    addresses = tuple(Address(host=it, port=front.port) for it in front.hosts)
+    return ServicePort(addresses, tuple(backends), front.is_declared)
 
 
 def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> set[str]:
@@ -116,6 +141,8 @@ class ContainerInstance:
                 OWN_ADDRESSES: " ".join(settings.addresses),
             },
         }
+        if settings.pod:  # calls with mutual TLS also arrive at a pod's declared port
+            proxy["MutualTLSMode"] = "strict"
         service: dict[str, Any] = {
             "Name": settings.name,
             "Port": settings.port,

@@ -1,10 +1,11 @@
-"""Takes over the network of a container that is already running. It needs CAP_NET_ADMIN."""
+"""Takes over the network of a container or a pod. Installing the rules needs CAP_NET_ADMIN."""
 
 from __future__ import annotations
 
 import re
 import socket
 import sys
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_interface
 from pathlib import Path
@@ -13,11 +14,15 @@ from typing import Final, NamedTuple
 from lictor.connect.firewall import connections, netlink, rules
 from lictor.connect.firewall.kernel import FirewallError, Nftables
 from lictor.connect.firewall.sources import FIXED_SOURCES
-from lictor.sync.docker.sidecar_settings import CLOSED, OTHER_PORTS, SIDECAR_PORT, Settings
+from lictor.sync.docker.sidecar_settings import (
+    CLOSED,
+    OTHER_PORTS,
+    PROBE_PORT,
+    SIDECAR_PORT,
+    USER,
+    Settings,
+)
 
-USER: Final = 60086
-"""The sidecar's user, whose calls are not redirected. An application that takes this ID only
-meets closed ports."""
 OUTBOUND_PORT: Final = 15001
 DNS_PORT: Final = 15053
 
@@ -39,25 +44,49 @@ def capture(settings: Settings) -> Sockets | None:
         sys.stderr.write(f"{CLOSED}\n")
         if not settings.name:
             return None
-        outbound = [] if settings.needs_envoy else _listen_for_calls()
-        dns, name_server = _listen_for_dns()
-        subnets = [str(ip_interface(each).network) for each in settings.interfaces]
-        firewall.run(rules.container_outbound(USER, OUTBOUND_PORT, name_server, DNS_PORT, subnets))
-        # A call to a closed port is being retried, and the next attempt must meet the new rules.
-        for each in connections.tcp_sockets(connections.CONNECTING):
-            connections.forget(each)
-        # The application's answers need a route, and an internal network has no default one.
-        netlink.route_locally(FIXED_SOURCES[0])
-        if any(":" in each for each in settings.addresses):
-            netlink.route_locally(FIXED_SOURCES[1])
-        firewall.run(rules.container_sources(USER, SIDECAR_PORT, settings.addresses))
+        sockets = listen(settings)
+        _redirect(firewall, settings, [str(ip_interface(it).network) for it in settings.interfaces])
         try:
             firewall.run(rules.container_inbound(ports, listening, logs_udp=True))
             dropped = netlink.packet_log(rules.UDP_LOG_GROUP)
         except (FirewallError, OSError) as error:
             sys.stderr.write(f"This kernel cannot report the UDP that is dropped: {error}\n")
             dropped = None
-    return Sockets(outbound, dns, name_server, dropped)
+    return sockets._replace(dropped=dropped)
+
+
+def capture_pod(own: Settings) -> None:
+    """Install the rules before any program of the pod runs. Raises FirewallError or OSError."""
+    ports = rules.ContainerPorts(
+        public=[*own.public, (PROBE_PORT, "tcp")],
+        sidecar=SIDECAR_PORT if own.port else 0,
+        other_ports=0 if own.is_job else OTHER_PORTS,
+        excluded=[*own.closed, SIDECAR_PORT],
+        declared=0 if own.is_undeclared else own.port,
+        needs_mark=False,
+    )
+    with closing(Nftables()) as firewall:
+        firewall.run(rules.container_inbound(ports))
+        _redirect(firewall, own, ())
+
+
+def listen(settings: Settings) -> Sockets:
+    """Open the sockets to which the rules lead. Raises OSError."""
+    dns = socket.socket(type=socket.SOCK_DGRAM)
+    dns.bind(("127.0.0.1", DNS_PORT))
+    return Sockets([] if settings.needs_envoy else _listen_for_calls(), dns, _name_server(), None)
+
+
+def _redirect(firewall: Nftables, settings: Settings, subnets: Sequence[str]) -> None:
+    firewall.run(rules.container_outbound(USER, OUTBOUND_PORT, _name_server(), DNS_PORT, subnets))
+    # A call to a closed port is being retried, and the next attempt must meet the new rules.
+    for each in connections.tcp_sockets(connections.CONNECTING):
+        connections.forget(each)
+    # The application's answers need a route, and an internal network has no default one.
+    netlink.route_locally(FIXED_SOURCES[0])
+    if any(":" in each for each in settings.addresses):
+        netlink.route_locally(FIXED_SOURCES[1])
+    firewall.run(rules.container_sources(USER, SIDECAR_PORT, settings.addresses))
 
 
 def refuse_calls(host: str) -> None:
@@ -100,10 +129,8 @@ def _listen_for_calls() -> list[socket.socket]:
     return outbound
 
 
-def _listen_for_dns() -> tuple[socket.socket, str]:
-    dns = socket.socket(type=socket.SOCK_DGRAM)
-    dns.bind(("127.0.0.1", DNS_PORT))
+def _name_server() -> str:
     # the application can write this file
     text = Path("/etc/resolv.conf").read_text(errors="replace")
     first = re.search(r"^nameserver\s+([0-9]+(\.[0-9]+){3})\s*$", text, re.MULTILINE)
-    return dns, first[1] if first else "127.0.0.11"
+    return first[1] if first else "127.0.0.11"

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import structlog
 
-from lictor.client.errors import AgentError
+from lictor.client.errors import AgentError, PermissionDenied
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.run.agent import AgentLink
 from lictor.runtime.interfaces import Clock
@@ -21,17 +21,26 @@ from lictor.runtime.interfaces import Clock
 TIMEOUT: Final = 5.0
 MAX_QUERIES: Final = 256
 """At one time. The others wait in the socket."""
-_SERVICE: Final = re.compile(r"([^.]+)\.(service|connect|virtual)\.consul\.")
+_SERVICE: Final = re.compile(r"([\w-]+)\.(service|connect|virtual)\.consul\.")
 
 log = structlog.get_logger("dns")
 
 
 class Resolver:
-    """``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent."""
+    """``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent.
+
+    A pod's token may not ask the agent, so with ``may_forward`` its name server gets those queries.
+    """
 
     def __init__(
-        self, agent: AgentLink, clock: Clock, snapshot: Callable[[], Snapshot | None]
+        self,
+        agent: AgentLink,
+        clock: Clock,
+        snapshot: Callable[[], Snapshot | None],
+        *,
+        may_forward: bool = False,
     ) -> None:
+        self._may_forward = may_forward
         self._agent = agent
         self._clock = clock
         self._snapshot = snapshot
@@ -68,6 +77,8 @@ class Resolver:
             try:
                 found = await self._look_up(name, kind)
             except AgentError as error:
+                if self._may_forward and isinstance(error, PermissionDenied):
+                    return None
                 if self._failure != str(error):
                     log.warning("the agent did not resolve a name", error=str(error))
                 found, self._failure = {"Rcode": "SERVFAIL"}, str(error)
@@ -91,6 +102,9 @@ class Resolver:
         for each in snapshot.upstreams if snapshot else ():
             if each.name.lower() == service and each.chain and each.chain.auto_virtual_ips:
                 return each.chain.auto_virtual_ips[0]
+        if self._may_forward:
+            chain = (await self._agent.get(f"/v1/discovery-chain/{service}"))["Chain"]
+            return str(next(iter(chain.get("AutoVirtualIPs") or ()), ""))
         answers = (await self._explain(f"{service}.virtual.consul.", "A"))["Answers"]
         return str(answers[0].split()[-1]) if answers else ""
 

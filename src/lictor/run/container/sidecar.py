@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
@@ -15,10 +15,12 @@ import lictor.process.structlog_import  # noqa: F401
 from lictor.client.errors import AgentError
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.sidecar.admin import readiness
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.connect.sidecar.sidecar import is_connected, stop_on_signal
 from lictor.process.log_output import LOGS
 from lictor.run.agent import AgentLink
+from lictor.run.sockets import listening_hosts
 from lictor.run.waiting import Deadline
 from lictor.runtime.credentials import FollowedFiles
 from lictor.runtime.interfaces import Runtime
@@ -27,10 +29,11 @@ from lictor.sync.docker import sidecar_settings as shared
 from lictor.sync.docker.sidecar_settings import Settings, Table
 
 from .instance import ContainerInstance, gone_hosts, neighbors_of
-from .network import Sockets, refuse_calls
+from .network import OUTBOUND_PORT, Sockets, refuse_calls
 from .proxies import BuiltinProxy, keep_envoy
 from .resolver import Resolver
 
+TABLE: Final = Path(shared.SYNC_FOLDER, shared.TABLE_FILE)
 POLL_INTERVAL: Final = 0.1
 LEAVE_TIMEOUT: Final = 1.0
 """Seconds for the last report and the deregistration. The sync and the agent also clean up."""
@@ -38,39 +41,67 @@ LEAVE_TIMEOUT: Final = 1.0
 
 def run(settings: Settings, sockets: Sockets | None) -> None:
     """Without ``sockets`` it only waits, to show the sync that the ports are closed."""
+
+    async def work(runtime: Runtime, stopping: asyncio.Event) -> None:
+        if sockets is None:
+            await stopping.wait()
+        else:
+            address = agent_address(settings, f"{shared.SYNC_FOLDER}/{shared.TOKEN_FILE}")
+            await Sidecar(AgentLink(address, runtime), runtime, settings, sockets).run(stopping)
+
+    run_process(work, LEAVE_TIMEOUT)
+
+
+def run_process(
+    work: Callable[[Runtime, asyncio.Event], Coroutine[object, None, None]], leave_timeout: float
+) -> None:
+    """Run ``work``. After a signal or the end of the network, it has ``leave_timeout`` seconds."""
     runtime = system_runtime(batched_udp=False)
     LOGS.configure("info", json=False, wall=runtime.clock.wall)
 
     async def serve() -> None:
         stopping, clock = stop_on_signal(), runtime.clock
         async with asyncio.TaskGroup() as tasks:
-            work = Sidecar(runtime, settings, sockets).run(stopping) if sockets else stopping.wait()
-            serving = tasks.create_task(work)
+            serving = tasks.create_task(work(runtime, stopping))
             serving.add_done_callback(lambda _: stopping.set())
             while is_connected() and not await clock.wait(stopping, until=clock.now() + 0.25):
                 pass
             stopping.set()
-            await asyncio.wait([serving], timeout=LEAVE_TIMEOUT)
+            await asyncio.wait([serving], timeout=leave_timeout)
             os._exit(0)  # the worker ends with the container
 
     asyncio.run(serve())
 
 
-class Sidecar:
-    """The sidecar of one container."""
+def read_table() -> Table:
+    """The sync's latest table. Raises OSError or ValueError."""
+    return msgspec.json.decode(TABLE.read_bytes(), type=Table)
 
-    def __init__(self, runtime: Runtime, settings: Settings, sockets: Sockets) -> None:
+
+class Sidecar:
+    """The sidecar of one container or pod."""
+
+    def __init__(
+        self, agent: AgentLink, runtime: Runtime, settings: Settings, sockets: Sockets
+    ) -> None:
         self._clock, self._settings, self._sockets = runtime.clock, settings, sockets
-        agent = self._agent = AgentLink(_agent_address(settings), runtime)
-        self._instance = ContainerInstance(agent, runtime, settings)
+        self._agent = agent
+        self.instance = ContainerInstance(agent, runtime, settings)
         self._builtin = None
         if not settings.needs_envoy:
             self._builtin = BuiltinProxy(agent, runtime, settings.proxy_id, sockets.outbound)
 
+    def is_serving(self) -> bool:
+        """Whether the proxy has loaded its configuration, and listens."""
+        if self._builtin is not None:
+            return bool(readiness(self._builtin.feed, self._builtin.supervisor)["Ready"])
+        ports = [OUTBOUND_PORT, *([] if self._settings.is_job else [shared.OTHER_PORTS])]
+        return all(map(listening_hosts, ports))
+
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until ``stopping`` is set. It waits for the agent and for a valid token."""
         agent, clock, builtin = self._agent, self._clock, self._builtin
-        resolver = Resolver(agent, clock, self._snapshot)
+        resolver = Resolver(agent, clock, self._snapshot, may_forward=bool(self._settings.pod))
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
 
             def start(work: Coroutine[object, None, None]) -> None:
@@ -78,7 +109,7 @@ class Sidecar:
 
             async def register() -> str:
                 try:
-                    await stack.enter_async_context(agent.driver.hold(self._instance.kept))
+                    await stack.enter_async_context(agent.driver.hold(self.instance.kept))
                 except AgentError as error:
                     return f"the agent to accept the registration: {error}"
                 return ""
@@ -87,9 +118,9 @@ class Sidecar:
             await Deadline(clock, 0).wait(register)
             start(self._follow_table())
             if self._settings.port:
-                start(self._instance.keep_healthy())
+                start(self.instance.keep_healthy())
             if self._sockets.dropped is not None:
-                start(self._instance.report_dropped_udp(self._sockets.dropped))
+                start(self.instance.report_dropped_udp(self._sockets.dropped))
             if builtin is not None:
                 await builtin.run(stopping)
             else:
@@ -100,25 +131,24 @@ class Sidecar:
         return self._builtin.feed.snapshot if self._builtin else None
 
     async def _follow_table(self) -> None:
-        path, known = Path(shared.SYNC_FOLDER, shared.TABLE_FILE), None
-        file = FollowedFiles([path], lambda: msgspec.json.decode(path.read_bytes(), type=Table))
+        file, known = FollowedFiles([TABLE], read_table), None
         while True:
             if (table := file.current()) is not known:
                 known, neighbors = table, neighbors_of(self._settings, table)
                 failure = table.failures.get(self._settings.container, "The container is gone.")
-                self._instance.set_failure(failure)
+                self.instance.set_failure(failure)
                 if self._builtin is not None:
                     self._builtin.feed.set_neighbors(neighbors)
                 else:
-                    await self._instance.register_neighbors(neighbors)
+                    await self.instance.register_neighbors(neighbors)
             for host in gone_hosts(self._settings, table, self._snapshot()):
                 refuse_calls(host)  # the proxy would accept them, and so pass a TCP check
             await self._clock.sleep(POLL_INTERVAL)
 
 
-def _agent_address(settings: Settings) -> AgentAddress:
+def agent_address(settings: Settings, token_file: str = "") -> AgentAddress:
+    """The agent's socket in the mounted folder."""
     path = f"{shared.AGENT_FOLDER}/{settings.agent_socket}"
-    token_file = f"{shared.SYNC_FOLDER}/{shared.TOKEN_FILE}"
     return AgentAddress(
         host="",
         port=0,

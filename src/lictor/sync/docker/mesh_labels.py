@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from difflib import get_close_matches
 from ipaddress import ip_address
 from typing import Final
@@ -36,7 +36,12 @@ def shared_network(container: Container) -> str:
 def misspelled(container: Container) -> str:
     """A label that was probably meant to be ``lictor.mesh``; empty if there is none."""
     keys = (key for key, value in (container.labels or {}).items() if value.lower() in PROTOCOLS)
-    return next((it for it in keys if get_close_matches(it.lower(), [MESH], cutoff=0.85)), "")
+    return next(filter(resembles_mesh, keys), "")
+
+
+def resembles_mesh(key: str) -> bool:
+    """Whether ``key`` is ``lictor.mesh``, apart from a typing mistake."""
+    return bool(get_close_matches(key.lower(), [MESH], cutoff=0.85))
 
 
 def as_created(container: Container, image: Mapping[str, str]) -> Container:
@@ -58,11 +63,11 @@ def own_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]
     return {"lictor.service": name} | container.own_labels
 
 
-def public_ports(container: Container, own: Mapping[str, str]) -> tuple[Port, ...]:
+def public_ports(published: tuple[Port, ...], own: Mapping[str, str]) -> tuple[Port, ...]:
     """The ports that stay open."""
     text = own.get(PUBLIC, "false").strip().lower()
     if text in {"true", "false"}:
-        return published_ports(container) if text == "true" else ()
+        return published if text == "true" else ()
     return tuple(sorted({labels.parse_port(each.strip()) for each in text.split(",")}))
 
 
@@ -97,20 +102,45 @@ def settings_of(
     container: Container, config: Config, own: Mapping[str, str], host_address: str
 ) -> Settings:
     """``own`` is from :func:`own_labels`."""
+    public, for_host = public_ports(published_ports(container), own), _loopback_ports(container)
+    wide = {*published_ports(container)} - {*map(Port, for_host)}
+    is_job, address = container.compose("oneoff") == "True", container.addresses[0][1]
+    asked = requested(own, _exposed_ports(config), public, published=wide, is_job=is_job)
+    return replace(
+        asked,
+        container=container.id,
+        for_host=() if asked.is_job else for_host,
+        gateways=tuple(container.gateways),
+        interfaces=tuple(container.interfaces),
+        networks=tuple(sorted({network for network, _ in container.addresses})),
+        address=address,
+        advertised=_published_sidecar(container, host_address) or (address, SIDECAR_PORT),
+    )
+
+
+def requested(
+    own: Mapping[str, str],
+    exposed: list[Port],
+    public: tuple[Port, ...],
+    *,
+    published: Collection[Port],
+    is_job: bool = False,
+) -> Settings:
+    """The settings that the labels of a container or the annotations of a pod decide."""
     if (protocol := own[MESH].lower()) not in PROTOCOLS:
         raise Unusable(f"{MESH} must be one of {', '.join(sorted(PROTOCOLS))}")
     labels.boolean(own, BALANCE)
-    public, exposed = public_ports(container, own), _exposed_ports(config)
     closed = _closed_ports(own, public)
     for_mesh = {MESH, PUBLIC, CLOSED, BALANCE, "lictor.ignore"}
     rest = {key: it for key, it in own.items() if key not in for_mesh}
-    if is_job := rest.get("lictor.port") == "none":
+    if has_no_port := rest.get("lictor.port") == "none":
         del rest["lictor.port"]
     is_undeclared = len(exposed) != 1 and "lictor.port" not in rest
     if is_undeclared:
         exposed = [it for it in exposed if it not in public and it.number not in closed]
-    request, *others = labels.requests(rest, [Port(0)] if is_job or not exposed else exposed[:1])
-    is_job |= container.compose("oneoff") == "True"
+    first = [Port(0)] if has_no_port or not exposed else exposed[:1]
+    request, *others = labels.requests(rest, first)
+    is_job |= has_no_port
     if others:
         raise Unusable(
             "in the mesh all its ports belong to one service: remove the numbered labels"
@@ -124,9 +154,8 @@ def settings_of(
         raise Unusable("in the mesh a check has no TLS and no timeout: use a HEALTHCHECK")
     if check and (is_undeclared or not request.port.number):
         raise Unusable("its check needs a port: set the label lictor.port")
-    address = container.addresses[0][1]
     return Settings(
-        container=container.id,
+        container="",
         public=public,
         name=request.name,
         protocol=protocol,
@@ -134,39 +163,38 @@ def settings_of(
         is_undeclared=is_undeclared,
         is_job=is_job,
         closed=closed,
-        for_host=() if is_job else _loopback_ports(container),
-        gateways=tuple(container.gateways),
-        interfaces=tuple(container.interfaces),
         tags=request.tags,
-        meta=request.meta | _public_meta(container, public),
+        meta=request.meta | _public_meta(public, published),
         check=own["lictor.check"] if "HTTP" in check else own.get("lictor.check", "").lower(),
         check_interval=durations.parse(check.get("Interval", "5s")),
-        networks=tuple(sorted({network for network, _ in container.addresses})),
-        address=address,
-        advertised=_published_sidecar(container, host_address) or (address, SIDECAR_PORT),
     )
 
 
-def _public_meta(container: Container, public: Collection[Port]) -> dict[str, str]:
+def _public_meta(public: Collection[Port], published: Collection[Port]) -> dict[str, str]:
     """The public TCP ports, by which the doctor finds one that undoes a deny."""
     numbers = [it.number for it in public if it.protocol == "tcp"][:MAX_OTHER_PORTS]
-    wide = {*published_ports(container)} - {*map(Port, _loopback_ports(container))}
-    lists = {PUBLIC_PORTS: numbers, PUBLISHED_PORTS: [it for it in numbers if Port(it) in wide]}
+    wide = [it for it in numbers if Port(it) in published]
+    lists = {PUBLIC_PORTS: numbers, PUBLISHED_PORTS: wide}
     return {key: ",".join(map(str, ports)) for key, ports in lists.items() if ports}
 
 
 def member_of(container: Container, config: Config, own: Settings) -> Member:
     """What the callers of a container with the settings ``own`` must know."""
+    exposed = (it.number for it in _exposed_ports(config))
+    found = member(own, exposed, tuple(container.addresses))
+    return replace(found, is_balanced=labels.boolean(container.own_labels, BALANCE))
+
+
+def member(own: Settings, exposed: Iterable[int], addresses: tuple[tuple[str, str], ...]) -> Member:
+    """A container or pod with the settings ``own``, as its callers see it."""
     port = 0 if own.is_undeclared else own.port
     public = tuple(number for number, protocol in own.public if protocol == "tcp")
-    exposed = () if own.is_job else (it.number for it in _exposed_ports(config))
-    others = [it for it in exposed if it not in {port, *public, *own.closed}]
+    others = [it for it in exposed if not (own.is_job or it in {port, *public, *own.closed})]
     return Member(
         service=own.name,
         proxy_id=own.proxy_id,
-        addresses=tuple(container.addresses),
+        addresses=addresses,
         port=port,
-        is_balanced=labels.boolean(container.own_labels, BALANCE),
         other_ports=tuple(others[:MAX_OTHER_PORTS]),
         public=public,
     )

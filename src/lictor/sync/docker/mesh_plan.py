@@ -116,7 +116,7 @@ class Sidecars:
             raise Unusable("its image is gone, so its labels may be the image's: recreate it")
         own = mesh_labels.own_labels(container, image)
         labels.boolean(own, "lictor.ignore")
-        public = mesh_labels.public_ports(container, own)
+        public = mesh_labels.public_ports(mesh_labels.published_ports(container), own)
         self.settings[container.id] = Settings(container=container.id, public=public)
         if (config := self._configs.get(container.id)) is None:
             raise Unusable("it cannot be inspected")

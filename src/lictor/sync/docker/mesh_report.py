@@ -30,13 +30,37 @@ START_TIME: Final = 10.0
 """Seconds that a sidecar has to register."""
 
 
+class ProblemCheck:
+    """The check of an instance of ``service``, whose notes give the doctor a sync's problems."""
+
+    def __init__(self, service: str, title: str) -> None:
+        self._service, self._title = service, title
+        self._sent = "", ""
+        self.id = ""
+        """The ID under which it was last registered."""
+
+    def send(
+        self, client: Client, id_: str, problems: list[Problem], *, is_registered: bool
+    ) -> None:
+        """Renew the check, and register it if it has changed. Raises AgentError."""
+        lines = "\n".join(" ".join(f"{it}: {why}".split()) for it, why in problems[:MAX_PROBLEMS])
+        health: Literal["warning", "passing"] = "warning" if lines else "passing"
+        sent = client.http.credentials.token(), lines
+        if not is_registered or (id_, sent) != (self.id, self._sent):
+            check = {"CheckID": id_, "Name": self._title, "TTL": f"{TTL:g}s"}
+            check |= {"Status": health, "Notes": lines}  # an output reaches the catalog late
+            client.http.put(REGISTER, body={"ID": id_, "Name": self._service, "Check": check})
+            self.id, self._sent = id_, sent
+        client.agent.update_check(id_, health, output=lines)
+
+
 class MeshReport:
     """The agent's side of ``mesh``."""
 
     def __init__(self, client: Client, mesh: Mesh, now: Callable[[], float]) -> None:
         self._client, self.mesh, self._now = client, mesh, now
         self._missing_since: dict[str, float] = {}
-        self._registered: tuple[str, str, str] | None = None
+        self._check = ProblemCheck(DOCKER_MESH_SERVICE, "Containers get sidecars")
 
     def gaps(self) -> list[Gap]:
         """Where a label has no effect now."""
@@ -57,9 +81,9 @@ class MeshReport:
 
     def stop(self) -> None:
         """Report at once that containers get no sidecars any more."""
-        if self._registered is not None:
+        if self._check.id:
             with suppress(AgentError):  # the check then expires
-                self._client.agent.update_check(self._registered[0], "critical", output="Stopped.")
+                self._client.agent.update_check(self._check.id, "critical", output="Stopped.")
 
     def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
         """``agent`` must be older than the mesh's status. Raises AgentError.
@@ -83,7 +107,7 @@ class MeshReport:
             if not self._failure():
                 for id_ in self._obsolete(agent, status):
                     self._client.agent.deregister(id_)
-            self._update_check(agent, status.owner, problems[:MAX_PROBLEMS])
+            self._update_check(agent, status.owner, problems)
         except PermissionDenied as error:
             problems.append(Problem(DOCKER_MESH_SERVICE, f"the agent refused: {error.body}"))
         return problems
@@ -95,19 +119,11 @@ class MeshReport:
                 yield it.id
         # The instance without a suffix stays only while another sync reports through it.
         first = agent.checks.get(DOCKER_MESH_SERVICE)
-        was_own = self._registered and self._registered[0] == DOCKER_MESH_SERVICE
+        was_own = self._check.id == DOCKER_MESH_SERVICE
         if first and (was_own or first.status == "critical"):
             yield DOCKER_MESH_SERVICE
 
     def _update_check(self, agent: AgentState, owner: str, problems: list[Problem]) -> None:
         """Until the engine has answered, the ``owner`` is unknown, and the ID has no suffix."""
-        client = self._client
-        id_, token = f"{DOCKER_MESH_SERVICE}-{owner}".rstrip("-"), client.http.credentials.token()
-        lines = "\n".join(" ".join(f"{subject}: {why}".split()) for subject, why in problems)
-        health: Literal["warning", "passing"] = "warning" if lines else "passing"
-        if id_ not in agent.checks or (id_, token, lines) != self._registered:
-            check = {"CheckID": id_, "Name": "Containers get sidecars", "TTL": f"{TTL:g}s"}
-            check |= {"Status": health, "Notes": lines}  # an output reaches the catalog late
-            client.http.put(REGISTER, body={"ID": id_, "Name": DOCKER_MESH_SERVICE, "Check": check})
-            self._registered = id_, token, lines
-        client.agent.update_check(id_, health, output=lines)
+        id_ = f"{DOCKER_MESH_SERVICE}-{owner}".rstrip("-")
+        self._check.send(self._client, id_, problems, is_registered=id_ in agent.checks)

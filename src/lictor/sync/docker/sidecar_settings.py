@@ -1,4 +1,4 @@
-"""What the sync tells the sidecars that it starts. Their image may be of another release."""
+"""What a sync tells the sidecars of containers and pods. Their image may be of another release."""
 
 from __future__ import annotations
 
@@ -22,6 +22,29 @@ LOG_TIME: Final = 30.0
 """Seconds before a sidecar exits for an error, since the engine removes its log with it."""
 DROPPED_UDP: Final = "external-docker-dropped-udp"
 """The metadata key by which a sidecar reports the UDP ports that are called, but closed."""
+PROBE_PORT: Final = 15020
+"""Where a pod's sidecar answers the kubelet."""
+POD_NETWORK: Final = "pods"
+USER: Final = 60086
+"""The sidecar's user, whose calls are not redirected. An application that takes this ID only
+meets closed ports."""
+
+
+class Probe(Struct, frozen=True, omit_defaults=True):
+    """A probe of the kubelet. ``check`` is ``tcp``, ``grpc:SERVICE`` or an HTTP path."""
+
+    port: int
+    check: str
+    timeout: float
+    headers: dict[str, str] = field(default_factory=dict)
+    has_tls: bool = False
+
+
+class PodSettings(Struct, frozen=True, omit_defaults=True):
+    """The settings that only a pod has."""
+
+    exposed: tuple[int, ...] = ()
+    probes: tuple[Probe, ...] = ()
 
 
 class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -55,6 +78,7 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     advertised: tuple[str, int] = ("", 0)
     """Where the catalog lists the sidecar. An empty host stands for the agent's."""
     agent_socket: str = ""
+    pod: PodSettings | None = None
 
     @property
     def needs_envoy(self) -> bool:
@@ -106,6 +130,19 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: tuple[int, ...] = ()
 
 
+class Front(Struct, frozen=True):
+    """A port of a Kubernetes Service, whose pods are members of ``service``."""
+
+    service: str
+    hosts: tuple[str, ...]
+    port: int
+    backends: tuple[tuple[str, str, int], ...]
+    """The proxy ID of each ready pod, and the address and port that take mutual TLS."""
+    is_declared: bool
+    """Whether it leads to the declared port."""
+    is_sticky: bool
+
+
 class Table(Struct, frozen=True):
     """What changes while the sidecars run."""
 
@@ -113,3 +150,6 @@ class Table(Struct, frozen=True):
     failures: dict[str, str] = field(default_factory=dict)
     """Why a container must get no traffic, by its ID."""
     members: tuple[Member, ...] = ()
+    fronts: tuple[Front, ...] = ()
+    names: dict[str, str] = field(default_factory=dict)
+    """The service of each pod on this node, by the pod's UID."""

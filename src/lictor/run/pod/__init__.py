@@ -1,0 +1,1 @@
+"""The two containers that ``lictor connect inject`` adds to a pod."""

@@ -1,0 +1,43 @@
+"""Installs a pod's firewall rules as root, or runs its sidecar without any privilege."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.connect.firewall.kernel import FirewallError
+from lictor.run.container.network import capture_pod, listen
+from lictor.sync.docker.sidecar_settings import CLOSED, POD_NETWORK, SIDECAR_PORT, Settings
+
+
+def main() -> None:
+    """The arguments are ``rules`` or ``sidecar``, and the settings."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
+    addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda it: ":" in it))
+    settings = replace(
+        msgspec.json.decode(sys.argv[2], type=Settings),
+        container=os.environ["POD_UID"].replace("-", ""),
+        interfaces=addresses,
+        networks=(POD_NETWORK,),
+        address=addresses[0],
+        advertised=(addresses[0], SIDECAR_PORT),
+    )
+    if sys.argv[1] == "sidecar":
+        sockets = listen(settings)
+        from .sidecar import run
+
+        run(settings, sockets)
+        return
+    try:
+        capture_pod(settings)
+    except (FirewallError, OSError) as error:
+        sys.exit(f"Error: cannot take over the pod's network: {error}")
+    sys.stderr.write(f"{CLOSED}\n")
+
+
+if __name__ == "__main__":
+    main()

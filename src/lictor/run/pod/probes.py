@@ -1,0 +1,56 @@
+"""Answers the kubelet, which cannot reach the closed ports. Any pod can call this port too.
+
+So a request chooses only among the probes of the pod's manifest, and learns only their status.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
+
+import structlog
+
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.sidecar.admin import MISSING, TEXT, Response
+from lictor.run.health import probe
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tls_context import new_context
+from lictor.sync.docker.sidecar_settings import Probe
+
+log = structlog.get_logger("run")
+
+
+class Probes:
+    """``/ready`` for the sidecar, and ``/probes/N`` for the application at ``host``."""
+
+    def __init__(self, runtime: Runtime, host: str, probes: Sequence[Probe]) -> None:
+        self._runtime, self._host = runtime, host
+        self._probes = {f"/probes/{number}": it for number, it in enumerate(probes)}
+        self._running: dict[str, asyncio.Future[bool]] = {}
+        self.is_ready: Callable[[], bool] = bool
+
+    async def get(self, path: str) -> Response:
+        """Concurrent requests for one probe share its result."""
+        if path == "/ready":
+            passes = self.is_ready()
+        elif path in self._probes:
+            if path not in self._running or self._running[path].done():
+                self._running[path] = asyncio.ensure_future(self._passes(self._probes[path]))
+            passes = await asyncio.shield(self._running[path])
+        else:
+            return MISSING
+        return HTTPStatus.OK if passes else HTTPStatus.SERVICE_UNAVAILABLE, TEXT, b""
+
+    async def _passes(self, own: Probe) -> bool:
+        # the kubelet accepts any certificate
+        tls = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=False) if own.has_tls else None
+        at = Address(host=self._host, port=own.port)
+        headers = {"User-Agent": "kube-probe/lictor", "Accept": "*/*"} | own.headers
+        result = await probe(
+            self._runtime, at, own.check, timeout=own.timeout, headers=headers, tls=tls
+        )
+        if result.status != "passing":
+            log.info("a probe failed", output=result.output)
+        return result.status == "passing"

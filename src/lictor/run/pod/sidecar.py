@@ -1,0 +1,87 @@
+"""Gives a pod's sidecar its name and its token, and serves the kubelet's probes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import tempfile
+from contextlib import aclosing, closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.client.core.login import log_out
+from lictor.client.errors import ClientError
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.sidecar.admin import TIMEOUT, AdminServer
+from lictor.run.agent import AgentLink
+from lictor.run.container.network import Sockets
+from lictor.run.container.sidecar import Sidecar, agent_address, read_table, run_process
+from lictor.run.login_file import logged_in
+from lictor.run.options import LoginPlan, RunFailed
+from lictor.run.registration import register_again
+from lictor.run.waiting import Deadline
+from lictor.runtime.interfaces import Runtime
+from lictor.sync.docker.sidecar_settings import PROBE_PORT, Settings
+from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER
+
+from .probes import Probes
+
+LEAVE_TIMEOUT: Final = 3.0
+"""Seconds to deregister and to log out."""
+
+
+def run(settings: Settings, sockets: Sockets) -> None:
+    """Serve until the kubelet ends the container, which it does after the application."""
+    run_process(partial(_serve, settings, sockets), LEAVE_TIMEOUT)
+
+
+async def _serve(own: Settings, sockets: Sockets, runtime: Runtime, stop: asyncio.Event) -> None:
+    declared = own.pod.probes if own.pod else ()
+    probes, deadline = Probes(runtime, own.address, declared), Deadline(runtime.clock, 0)
+    everywhere = Address(host="", port=PROBE_PORT, dual_stack=True)
+    timeout = TIMEOUT + max((it.timeout for it in declared), default=0)
+    plan = LoginPlan(
+        method=AUTH_METHOD,
+        bearer_token_file=f"{TOKEN_FOLDER}/token",
+        meta={"pod": os.environ["POD_NAME"]},
+    )
+
+    async def name() -> str:
+        nonlocal own
+        with suppress(FileNotFoundError, KeyError):
+            own = replace(own, name=read_table().names[own.container])
+            return ""
+        return "Lictor's agent on this node to list the pod"
+
+    with closing(AdminServer(everywhere, probes.get, timeout)) as server:
+        await server.bind([])
+        server.start()
+        await deadline.wait(name)
+        await _log_out_former(own, runtime)
+        try:
+            async with (
+                logged_in(agent_address(own), runtime, plan, deadline) as (login, address),
+                asyncio.TaskGroup() as tasks,
+            ):
+                sidecar = Sidecar(agent := AgentLink(address, runtime), runtime, own, sockets)
+                move = partial(register_again, agent, sidecar.instance.kept)
+                renewing = tasks.create_task(login.keep_renewed(move))
+                probes.is_ready = sidecar.is_serving
+                await sidecar.run(stop)
+                renewing.cancel()
+        except RunFailed as error:
+            sys.exit(f"Error: {error}")
+
+
+async def _log_out_former(own: Settings, runtime: Runtime) -> None:
+    """End the token of a sidecar that was killed. If that fails, the token still expires."""
+    for path in Path(tempfile.gettempdir()).glob("lictor-run-*/token"):  # noqa: ASYNC240 - in memory
+        with suppress(ClientError):
+            async with aclosing(AgentLink(agent_address(own, str(path)), runtime)) as agent:
+                await agent.driver.run(log_out())
+        shutil.rmtree(path.parent)

@@ -1,0 +1,1 @@
+"""The mesh in Kubernetes: the filter that adds sidecars, and the sync that informs them."""

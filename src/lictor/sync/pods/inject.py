@@ -1,0 +1,279 @@
+"""Adds a sidecar to each pod of a manifest that has the annotation ``lictor.mesh``. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.connect.intentions.flows import PROTOCOLS
+from lictor.sync.docker import labels, mesh_labels
+from lictor.sync.docker import sidecar_settings as shared
+from lictor.sync.docker.containers import Port, Unusable
+from lictor.sync.docker.labels import BALANCE, MESH, PUBLIC
+from lictor.sync.docker.sidecar_settings import PROBE_PORT, PodSettings, Probe, Settings
+
+from . import manifests, names
+
+Object = dict[str, Any]
+
+TAKEN: Final = (15001, shared.OTHER_PORTS, PROBE_PORT, shared.SIDECAR_PORT)
+STOP_DELAY: Final = 3
+"""Seconds from a pod's deletion until its programs get their signal. Its callers move meanwhile."""
+ACCOUNT_SUFFIX: Final = "-lictor"
+_PROBES: Final = ("startupProbe", "readinessProbe", "livenessProbe")
+
+
+class Injection:
+    """One pass over a stream of manifests, which leaves ``notes`` for the user."""
+
+    def __init__(self, image: str) -> None:
+        self._image = image
+        self._accounts: set[tuple[str, str]] = set()
+        self.notes: list[str] = []
+        self.count = 0
+        """The workloads that have a sidecar now."""
+
+    def run(self, text: str) -> str:
+        """The changed manifests. Raises ValueError."""
+        return manifests.rewrite(text, self._document)
+
+    def _document(self, document: Any) -> list[Any]:
+        if not isinstance(document, dict):
+            return []
+        items = document.get("items")
+        count, added = self.count, []
+        for each in items if isinstance(items, list) else [document]:
+            try:
+                added += self._workload(each)
+            except Unusable as error:
+                raise ValueError(f"{_title(each)}: {error}") from error
+            except (AttributeError, LookupError, TypeError, ValueError) as error:
+                raise ValueError(f"{_title(each)} is not a valid manifest: {error!r}") from error
+        return [*added, document] if self.count > count else []
+
+    def _workload(self, workload: Object) -> list[Object]:
+        """Change ``workload``, and return the service account that it needs."""
+        path = [workload]
+        for key in ("jobTemplate", "template"):
+            spec = path[-1].get("spec")
+            path += (
+                [spec[key]] if isinstance(spec, dict) and isinstance(spec.get(key), dict) else []
+            )
+        own = {key: it for each in path for key, it in _annotations(each)}
+        if not own or labels.boolean(own, "lictor.ignore"):
+            return []
+        pod, metadata = path[-1], workload.get("metadata") or {}
+        if "containers" not in (pod.get("spec") or ()):
+            raise Unusable(f"only a pod or a workload can have the annotation {min(own)}")
+        if MESH not in own:
+            raise Unusable(f"it has the annotation {min(own)}, but not {MESH}")
+        spec = pod["spec"]
+        account = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"
+        name = own.get("lictor.service") or metadata.get("name") or metadata["generateName"]
+        name = name.rstrip("-")
+        if account not in {"default", name + ACCOUNT_SUFFIX}:
+            if own.get("lictor.service", account) != account:
+                raise Unusable(f"its service account {account} names it: remove lictor.service")
+            name = account
+        if not re.fullmatch(names.NAME, name):
+            raise Unusable(
+                f"the name {name!r} may have only lower-case letters, digits and dashes:"
+                " choose another with lictor.service, or another service account"
+            )
+        if names.SEPARATOR in (metadata.get("namespace") or ""):
+            raise Unusable("a namespace with two dashes in a row cannot be in the mesh")
+        _inject(pod, own, name, self._image)
+        self.count += 1
+        if account != "default":
+            return []
+        spec.pop("serviceAccount", None)
+        spec["serviceAccountName"] = name + ACCOUNT_SUFFIX
+        return self._account(name, metadata.get("namespace") or "")
+
+    def _account(self, name: str, namespace: str) -> list[Object]:
+        """Its own name has a suffix, so that it replaces no account that exists."""
+        if (name, namespace) in self._accounts:
+            return []
+        self._accounts.add((name, namespace))
+        self.notes.append(
+            f"{name} gets the service account {name}{ACCOUNT_SUFFIX}, without the rights and the"
+            " image pull secrets of the account default."
+        )
+        metadata = {
+            "name": name + ACCOUNT_SUFFIX,
+            **({"namespace": namespace} if namespace else {}),
+            "annotations": {"consul.hashicorp.com/service-name": str(name)},
+        }
+        return [{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}]
+
+
+def _title(document: Any) -> str:
+    metadata = document.get("metadata") if isinstance(document, dict) else None
+    return (
+        f"{document.get('kind')} {metadata.get('name')}"
+        if isinstance(metadata, dict)
+        else "an item"
+    )
+
+
+def _annotations(document: Object) -> Iterator[tuple[str, str]]:
+    """The ``lictor.*`` annotations, which become strings in ``document`` too."""
+    metadata = document.get("metadata") or {}
+    if MESH in (metadata.get("labels") or ()):
+        raise Unusable(f"{MESH} must be an annotation, and not a label")
+    given = metadata.get("annotations") or {}
+    for key, value in given.items():
+        if key.startswith("lictor."):
+            given[key] = str(value or "")
+            yield key, given[key]
+        elif str(value).lower() in PROTOCOLS and mesh_labels.resembles_mesh(key):
+            raise Unusable(f"its annotation {key!r} is not {MESH}")
+
+
+def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> None:
+    spec = pod["spec"]
+    for key in ("hostNetwork", "hostPID", "shareProcessNamespace"):
+        if str(spec.get(key)).lower() in {"true", "yes", "on", "y"}:
+            raise Unusable(f"with {key} it cannot be kept apart from its sidecar or its node")
+    if labels.boolean(own, BALANCE):
+        raise Unusable(f"a pod's address is never balanced: remove {BALANCE}, and call its Service")
+    first = {it["name"]: it for it in spec.get("initContainers") or ()}
+    first.pop(names.RULES, None)
+    former = first.pop(names.SIDECAR, None)
+    settings = _settings(
+        [*first.values(), *spec["containers"]], own | {"lictor.service": name}, former
+    )
+    if settings.pod and not settings.is_job and spec.get("restartPolicy", "Always") == "Always":
+        _delay_stop(spec)
+    encoded = msgspec.json.encode(settings, enc_hook=str, order="sorted")
+    text = encoded.decode().replace("$", "\\u0024")  # Kubernetes would replace $(NAME)
+    volumes = _volumes()
+    spec["initContainers"] = [*_containers(image, text, settings), *first.values()]
+    others = [it for it in spec.get("volumes") or () if it["name"] not in volumes]
+    for each in (*first.values(), *spec["containers"]):
+        if taken := volumes.keys() & {it["name"] for it in each.get("volumeMounts") or ()}:
+            raise Unusable(f"the volume {min(taken)} belongs to the sidecar")
+    spec["volumes"] = others + [{"name": key} | it for key, (_, it) in volumes.items()]
+    metadata = pod["metadata"] = pod.get("metadata") or {}
+    metadata["labels"] = (metadata.get("labels") or {}) | {names.LABEL: "true"}
+
+
+def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Settings:
+    """Also lead the probes of ``containers`` to the sidecar, which was ``former`` before."""
+    listed = [it for each in containers for it in each.get("ports") or ()]
+    ports = [Port(int(it["containerPort"]), it.get("protocol", "tcp").lower()) for it in listed]
+    published = tuple(port for port, it in zip(ports, listed, strict=True) if it.get("hostPort"))
+    exposed = sorted({it for it in ports if it.protocol == "tcp"})
+    if taken := [it.number for it in exposed if it.number in TAKEN]:
+        raise Unusable(f"its port {taken[0]} is one that the sidecar needs")
+    public = mesh_labels.public_ports(published, own)
+    if not public and own.get(PUBLIC, "false").lower() != "false":
+        raise Unusable(f"it has no hostPort, so {PUBLIC} must list its ports")
+    settings = mesh_labels.requested(own, exposed, public, published=public)
+    before = msgspec.json.decode(former["args"][-1], type=Settings).pod if former else None
+    probes: list[Probe] = []
+    for each in containers:
+        for hook in (each.get("lifecycle") or {}).values():
+            action = (hook or {}).get("httpGet")
+            if action and not action.get("host") and Port(_number(each, action)) not in public:
+                raise Unusable("the kubelet cannot call its httpGet hook: make it an exec hook")
+        for own_probe in filter(None, map(each.get, _PROBES)):
+            if found := _take_probe(each, own_probe, before.probes if before else ()):
+                own_probe["httpGet"] = {"path": f"/probes/{len(probes)}", "port": PROBE_PORT}
+                probes.append(found)
+    pod = PodSettings(tuple(it.number for it in exposed), tuple(probes))
+    meta = settings.meta | {"external-source": "kubernetes"}
+    return replace(settings, pod=pod, meta=meta, agent_socket="socket.http")
+
+
+def _take_probe(container: Object, probe: Object, before: tuple[Probe, ...]) -> Probe | None:
+    """Remove the action of ``probe``, unless it is a command or calls another host."""
+    kind = next((it for it in ("httpGet", "tcpSocket", "grpc") if probe.get(it)), None)
+    if kind is None or probe[kind].get("host"):
+        return None
+    action, timeout = probe.pop(kind), float(probe.get("timeoutSeconds") or 1) or 1.0
+    port, path = _number(container, action), "/" + (action.get("path") or "").removeprefix("/")
+    if port == PROBE_PORT:
+        return replace(before[int(path.removeprefix("/probes/"))], timeout=timeout)
+    if kind != "httpGet":
+        return Probe(
+            port, f"grpc:{action.get('service') or ''}" if kind == "grpc" else "tcp", timeout
+        )
+    headers = {it["name"].title(): str(it["value"]) for it in action.get("httpHeaders") or ()}
+    return Probe(port, path, timeout, headers, has_tls=action.get("scheme") == "HTTPS")
+
+
+def _number(container: Object, action: Object) -> int:
+    named = {it.get("name"): it["containerPort"] for it in container.get("ports") or ()}
+    return labels.parse_port(str(named.get(action["port"], action["port"]))).number
+
+
+def _delay_stop(spec: Object) -> None:
+    """Kubernetes signals a pod at the moment when it begins to tell the callers."""
+    if int(spec.get("terminationGracePeriodSeconds") or 30) > 2 * STOP_DELAY:
+        for each in spec["containers"]:
+            hooks = each["lifecycle"] = each.get("lifecycle") or {}
+            hooks.setdefault("preStop", {"sleep": {"seconds": STOP_DELAY}})
+
+
+def _volumes() -> dict[str, tuple[str, Object]]:
+    """The folder and the source of each volume that only the sidecar mounts, by its name."""
+    token = {"path": "token", "audience": names.AUDIENCE, "expirationSeconds": 3600}
+    folders = {"agent": shared.AGENT_FOLDER, "sync": shared.SYNC_FOLDER}
+    return {
+        f"lictor-{key}": (
+            folder,
+            {"hostPath": {"path": f"{names.NODE_FOLDER}/{key}", "type": "DirectoryOrCreate"}},
+        )
+        for key, folder in folders.items()
+    } | {
+        "lictor-login": (
+            names.TOKEN_FOLDER,
+            {"projected": {"sources": [{"serviceAccountToken": token}]}},
+        ),
+        "lictor-private": ("/tmp", {"emptyDir": {"medium": "Memory"}}),  # noqa: S108 - its own
+    }
+
+
+def _containers(image: str, text: str, settings: Settings) -> list[Object]:
+    """The first installs the rules and ends. The second runs for as long as the pod."""
+    fields = {"POD_NAME": "metadata.name", "POD_UID": "metadata.uid", "POD_IPS": "status.podIPs"}
+
+    def container(name: str, user: int, capabilities: list[str]) -> Object:
+        return {
+            "name": name,
+            "image": image,
+            "command": ["python3", "-m", "lictor.run.pod"],
+            "args": [name.removeprefix("lictor-"), text],
+            "workingDir": "/",
+            "env": [
+                {"name": key, "valueFrom": {"fieldRef": {"fieldPath": it}}}
+                for key, it in fields.items()
+            ],
+            "resources": {"requests": {"cpu": "10m", "memory": "48Mi"}},
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "securityContext": {
+                "runAsUser": user,
+                "runAsNonRoot": bool(user),
+                "allowPrivilegeEscalation": False,
+                "readOnlyRootFilesystem": True,
+                "capabilities": {"drop": ["ALL"], "add": capabilities},
+            },
+        }
+
+    # SYS_PTRACE makes seccomp allow pidfd_getfd, which ends Envoy's denied connections
+    sidecar = container(names.SIDECAR, shared.USER, ["SYS_PTRACE"] if settings.needs_envoy else [])
+    ready = {"httpGet": {"path": "/ready", "port": PROBE_PORT}}
+    sidecar |= {
+        "restartPolicy": "Always",
+        "startupProbe": ready | {"periodSeconds": 1, "failureThreshold": 600},
+        "volumeMounts": [
+            {"name": key, "mountPath": folder, "readOnly": "emptyDir" not in source}
+            for key, (folder, source) in _volumes().items()
+        ],
+    }
+    return [container(names.RULES, 0, ["NET_ADMIN"]), sidecar]

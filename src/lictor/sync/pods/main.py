@@ -1,0 +1,120 @@
+"""Runs ``lictor sync pods``: it writes the table of one node, and reports its problems."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from lictor.client import Client, NotFound
+from lictor.client.http.settings import ConnectionSettings
+from lictor.connect.records import POD_MESH_SERVICE
+from lictor.process.signals import until_interrupted
+from lictor.runtime.system import SystemDisk
+from lictor.sync.api import Kubernetes, connect
+from lictor.sync.docker.mesh_report import ProblemCheck
+from lictor.sync.docker.sidecar_settings import TABLE_FILE
+from lictor.sync.errors import Problem, SyncError
+from lictor.sync.health import Health
+from lictor.sync.informer import Informer
+from lictor.sync.listener import listening
+from lictor.sync.objects import EndpointSlice, Pod, Service
+from lictor.sync.startup import started
+from lictor.sync.term import Reporter, Tasks, log
+
+from .names import LABEL
+from .table import Plan
+
+WRITE: Final = "write the table of the pods"
+BATCH_WINDOW: Final = 0.1
+REPORT_INTERVAL: Final = 3.0
+
+
+class Options:
+    """The flags. Raises ValueError."""
+
+    def __init__(self, *, node: str, data_dir: str, name: Sequence[str]) -> None:
+        self.node, self.path = node, Path(data_dir, TABLE_FILE)
+        self.owners = dict(it.partition("=")[::2] for it in name)
+        if not node:
+            raise ValueError("give the name of the Kubernetes node with -node")
+        if len(self.owners) < len(name) or not all(self.owners.values()):
+            raise ValueError("each -name must be NAME=NAMESPACE, with a name of its own")
+
+
+def run_pod_sync(settings: ConnectionSettings, **flags: Any) -> None:
+    """Sync until a signal ends it. The table stays. Raises Failure."""
+    tasks = Tasks(time.monotonic, Health((WRITE,)))  # noqa: TID251  (an entry point)
+    with started(settings, Options, **flags) as (client, options, address), ExitStack() as stack:
+        stack.enter_context(until_interrupted())
+        if address:
+            stack.enter_context(listening(*address, tasks.health))
+        PodSync(connect("", tasks.now), cache(client), options, tasks).start()
+        log.info("started", node=options.node)
+        tasks.ended.wait()
+        if tasks.crash:
+            raise tasks.crash
+
+
+class PodSync:
+    """The table needs only Kubernetes, so the sidecars follow the pods without an agent."""
+
+    def __init__(
+        self, api: Kubernetes, client: Callable[[], Client], options: Options, tasks: Tasks
+    ) -> None:
+        self._client, self._options, self._tasks = client, options, tasks
+        self._changed = threading.Event()
+        follow: Callable[..., Informer[Any]] = partial(
+            Informer, api, namespace="", term=tasks, changed=self._changed
+        )
+        self._informers = [
+            follow(Pod, label_selector=LABEL),
+            follow(Service),
+            follow(EndpointSlice),
+            follow(Pod, field_selector=f"spec.nodeName={options.node}"),
+        ]
+        self._written = b""
+        self._problems: list[Problem] = []
+        self._check = ProblemCheck(POD_MESH_SERVICE, "Pods know of each other")
+        self._reporter = Reporter("catalog", tasks.health.metrics)
+
+    def start(self) -> None:
+        """Work in threads until the tasks end."""
+        for each in self._informers:
+            each.start(is_vital=True)
+        self._tasks.repeat(WRITE, self._write, is_vital=True)
+        self._tasks.repeat("report to the agent", self._report)
+
+    def _write(self) -> None:
+        options, lists = self._options, None
+        while lists is None or None in lists:
+            self._changed.wait(REPORT_INTERVAL)
+            self._tasks.pause(BATCH_WINDOW)
+            self._changed.clear()
+            lists = [each.objects() for each in self._informers]
+        pods, services, slices, local = (each or () for each in lists)
+        plan = Plan(pods, services, slices, node=options.node, owners=options.owners)
+        gaps = [Problem(it.subject, it.reason) for it in plan.gaps(local)]
+        self._problems = sorted(gaps) + sorted({*plan.problems})
+        self._reporter.update(self._problems)
+        if (content := msgspec.json.encode(plan.table)) != self._written:
+            try:
+                SystemDisk().write_atomic(options.path, content, mode=0o644)
+            except OSError as error:
+                raise SyncError(f"cannot write to -data-dir: {error}") from error
+            self._written = content
+
+    def _report(self) -> None:
+        self._tasks.pause(REPORT_INTERVAL)
+        own = [Problem("the sync", f"it cannot {it}") for it in self._tasks.health.obstacles()]
+        send = partial(self._check.send, self._client(), POD_MESH_SERVICE, own + self._problems)
+        try:
+            send(is_registered=True)
+        except NotFound:  # the agent has lost its data
+            send(is_registered=False)

@@ -1,0 +1,18 @@
+"""The names on which the Helm chart, an injected pod and the sync agree."""
+
+from __future__ import annotations
+
+from typing import Final
+
+RULES: Final = "lictor-rules"
+SIDECAR: Final = "lictor-sidecar"
+"""The two init containers. The last argument of each is the sidecar's settings, as JSON."""
+LABEL: Final = "lictor-mesh"
+"""The label by which the sync selects the injected pods."""
+AUTH_METHOD: Final = "pods"
+AUDIENCE: Final = "lictor"
+TOKEN_FOLDER: Final = "/run/login"  # noqa: S105 - a name
+NODE_FOLDER: Final = "/run/lictor-mesh"
+NAME: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+SEPARATOR: Final = "--"
+"""A service is named ``ACCOUNT--NAMESPACE``. A namespace with two dashes cannot log in."""
