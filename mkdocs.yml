@@ -57,7 +57,7 @@ nav:
           - guides/docker.md
           - guides/dns.md
           - guides/queries.md
-          - guides/kubernetes.md
+          - guides/kubernetes-sync.md
       - Configuration:
           - guides/kv.md
           - guides/blocking-queries.md
@@ -79,6 +79,7 @@ nav:
           - guides/rotation.md
       - Operate:
           - guides/production.md
+          - guides/kubernetes.md
           - guides/automation.md
           - guides/hosts.md
           - guides/observability.md
@@ -150,6 +151,7 @@ nav:
           - reference/installation.md
           - reference/systemd.md
           - reference/init.md
+          - reference/helm.md
           - reference/hosts.md
           - reference/clusters.md
           - reference/membership.md

@@ -1,4 +1,4 @@
-# The catalog sync: see docs/guides/kubernetes.md.
+# The catalog sync: see docs/guides/kubernetes-sync.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -73,9 +73,9 @@ def fetch() -> None:
     run(GET_PEERS, "docker", seconds=FETCH_SECONDS)
 
 
-def isolated(arguments: Sequence[str], directory: Path) -> int:
-    """Run this program again in namespaces of its own, and return its exit code."""
-    words = [*UNSHARE, sys.executable, "-P", "-m", "containers", *arguments, "--within", directory]
+def isolated(arguments: Sequence[str], directory: Path, module: str = "containers") -> int:
+    """Run the program ``module`` in namespaces of its own, and return its exit code."""
+    words = [*UNSHARE, sys.executable, "-P", "-m", module, *arguments, "--within", directory]
     try:
         with subprocess.Popen(words) as process:
             try:

@@ -22,7 +22,7 @@ from .markdown import blocks
 from .polling import wait_for
 
 BIN = peers() / "kubernetes" / "bin"
-GUIDE = ROOT / "docs/guides/kubernetes.md"
+GUIDE = ROOT / "docs/guides/kubernetes-sync.md"
 ACCOUNT = "system:serviceaccount:lictor:lictor-sync"
 
 

@@ -36,7 +36,7 @@ def test_kubernetes(dry_run, tmp_path):
     with closing(FakeKubernetes()) as kubernetes:
         kubernetes.put(service("web"), endpoint_slice("web", "10.0.0.1"))
         write_kubeconfig(tmp_path / ".kube/config", kubernetes.url, "token")
-        dry_run("docs/guides/kubernetes.md")
+        dry_run("docs/guides/kubernetes-sync.md")
 
 
 def test_docker(dry_run):

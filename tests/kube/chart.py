@@ -1,0 +1,218 @@
+"""The life of a release, with the commands of the guide, under a writer and with a host."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from containers.shell import run, works
+from containers.story import expect
+
+from kube.host import LICTOR, Host
+from kube.images import LICTOR as IMAGE
+from kube.story import Story
+from kube.writer import Writer
+from lictor.client.http.settings import ConnectionSettings
+
+GUIDE = "docs/guides/kubernetes.md"
+SOCKET = "/run/lictor-mesh/agent/socket.http"
+SERVERS = [f"lictor-server-{number}" for number in range(3)]
+SECRETS = ("lictor-management", "lictor-agent", "lictor-pod-mesh")
+
+WEB = [
+    {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "web"}},
+    {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "web"},
+        "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]},
+    },
+    {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "web", "labels": {"app": "web"}},
+        "spec": {
+            "serviceAccountName": "web",
+            "containers": [
+                {
+                    "name": "web",
+                    "image": IMAGE,
+                    "command": ["sleep", "3600"],
+                    "env": [{"name": "LICTOR_HTTP_ADDR", "value": "unix:///agent/socket.http"}],
+                    "volumeMounts": [
+                        {"name": "login", "mountPath": "/login"},
+                        {"name": "agent", "mountPath": "/agent", "readOnly": True},
+                    ],
+                }
+            ],
+            "volumes": [
+                {"name": "agent", "hostPath": {"path": "/run/lictor-mesh/agent"}},
+                {
+                    "name": "login",
+                    "projected": {
+                        "sources": [{"serviceAccountToken": {"audience": "lictor", "path": "jwt"}}]
+                    },
+                },
+            ],
+        },
+    },
+]
+
+
+class ChartStory(Story):
+    def play(self) -> None:
+        self.install()
+        self.check_installation()
+        self.check_confinement()
+        self.log_in()
+        self.writers = self.make_writers()
+        host = Host(self, "db-1")
+        with host.enrolling():
+            self.join(host)
+            self.upgrade_under_writes()
+            self.check_sync(host)
+            with self.writing("a rolling restart of the servers"):
+                self.kubectl("rollout", "restart", "statefulset/lictor-server")
+                self.kubectl("rollout", "status", "statefulset/lictor-server")
+            self.delete_all_pods(host)
+        self.lose_a_volume()
+
+    def check_installation(self) -> None:
+        with self.steps("three voters, the node's agent, the UI, and no finding of the doctor"):
+            expect(self.voters() == SERVERS, "three voters")
+            expect(list(self.hosts().values()) == ["alive"] * 4, "four live hosts")
+            self.until("the doctor", lambda: self.manual(GUIDE, "lictor doctor"))
+            url = f"https://{self.get('service', 'lictor')['spec']['clusterIP']}:8501"
+            curl = "curl", "--insecure", "--silent", "--fail"
+            expect("<html" in run(*curl, f"{url}/ui/", seconds=10), "the UI")
+            expect(not works(*curl, "-XPUT", f"{url}/v1/kv/a", seconds=10), "ACLs deny")
+
+    def check_confinement(self) -> None:
+        with self.steps("the profile restricted admits the servers' pods"):
+            self.kubectl("create", "namespace", "strict")
+            self.kubectl(
+                "label", "namespace/strict", "pod-security.kubernetes.io/enforce=restricted"
+            )
+            spec = self.get("pod", SERVERS[0])["spec"]
+            pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}
+            create = "create", "--dry-run=server", "-f", "-"
+            self.until(  # the namespace's account comes a moment later
+                "admission",
+                lambda: self.kubectl(*create, stdin=json.dumps(pod), namespace="strict"),
+            )
+        with self.steps("Helm's record has no secret, and the node's agent no management token"):
+            token = self.secret("lictor-management")["token"]
+            record = self.secret("sh.helm.release.v1.lictor.v1")["release"]
+            release = gzip.decompress(b64decode(record))
+            for secret in (token, self.secret("lictor-agent")["invitation"], b"PRIVATE KEY"):
+                expect(secret not in release, "no secret in the release")
+            (agent,) = self.get("pods", "-l", "app.kubernetes.io/component=agent")["items"]
+            volumes = Path("/var/lib/kubelet/pods", agent["metadata"]["uid"], "volumes")
+            files = [*volumes.rglob("*"), *Path("/var/lib/lictor-agent").rglob("*")]
+            expect(not any(token in it.read_bytes() for it in files if it.is_file()), "no token")
+            account = "--as=system:serviceaccount:lictor:lictor-agent"
+            can_read = "kubectl", "-nlictor", "auth", "can-i", "get", "secret/lictor-management"
+            expect(not works(*can_read, account, seconds=30), "no access to the Secret")
+
+    def log_in(self) -> None:
+        with self.steps("a pod logs in as ACCOUNT--NAMESPACE"):
+            self.kubectl("create", "namespace", "shop")
+            self.apply(*WEB, namespace="shop")
+            self.kubectl("wait", "--for=condition=Ready", "pod/web", namespace="shop")
+            expect(self.identities() == ["web--shop"], "the identity web--shop")
+
+    def identities(self) -> list[str]:
+        """The services of the token for which the pod ``web`` logs in."""
+        script = (
+            "lictor login -method=pods -bearer-token-file=/login/jwt -token-sink-file=/tmp/t >&2 "
+            "&& lictor acl token read -self -token-file=/tmp/t -format=json"
+        )
+        token = json.loads(self.kubectl("exec", "web", "--", "sh", "-c", script, namespace="shop"))
+        return sorted(each["ServiceName"] for each in token["ServiceIdentities"])
+
+    def join(self, host: Host) -> None:
+        with self.steps("a host without a route says so, and joins once it has one"):
+            self.until("the cause", host.log().read_text, lambda it: "unreachable" in it)
+            host.route()
+            host.until_ready()
+            expect(self.hosts()[host.name] == "alive", "the host is a member")
+
+    def upgrade_under_writes(self) -> None:
+        secrets, addresses = [*map(self.secret, SECRETS)], self.addresses()
+        with self.writing("helm upgrade, with the sync and a plain name"):
+            self.upgrade("--set=sync.enabled=true,names.web=shop")
+        with self.steps("all servers have moved, the secrets are the same, and web has its name"):
+            expect(addresses.isdisjoint(self.addresses()), "new pods")
+            expect([*map(self.secret, SECRETS)] == secrets, "the same secrets")
+            expect(self.identities() == ["web", "web--shop"], "the identity web")
+
+    def check_sync(self, host: Host) -> None:
+        with self.steps("the host resolves a Service, and the catalog's services have Services"):
+            address = self.get("pod", "web", namespace="shop")["status"]["podIP"]
+            dig = "dig", "+short", "web-shop.service.consul"
+            local = "@127.0.0.1", "-p8600"
+            self.until("the name", lambda: host.run(*dig, *local), lambda it: address in it)
+            dns = self.get("service", "lictor-dns")["spec"]["clusterIP"]
+            expect(address in run(*dig, f"@{dns}", seconds=30), "an answer of lictor-dns")
+            self.until("the Service", lambda: self.get("service", "consul"))
+
+    def delete_all_pods(self, host: Host) -> None:
+        hosts, writer = self.hosts(), self.writers[0]
+        with self.steps("all pods deleted, until all are ready"), writer.running():
+            self.kubectl("delete", "pods", "--all", "--wait=false")
+            self.until_ready(7)
+        writer.failures.clear()
+        with self.steps("the host has found the servers, and every agent is the same"):
+            host.until_ready()
+            self.until("the hosts", self.hosts, lambda it: it == hosts)
+            host.run(LICTOR, "catalog", "datacenters")
+        self.check_keys()
+
+    def lose_a_volume(self) -> None:
+        with self.writing("a server's volume deleted, until it votes again"):
+            self.kubectl("delete", "--wait=false", f"pvc/data-{SERVERS[1]}")
+            self.kubectl("delete", f"pod/{SERVERS[1]}")
+            self.until_ready(7)
+            self.until("three voters", self.voters, lambda it: it == SERVERS)
+
+    def make_writers(self) -> list[Writer]:
+        """One writer at the Service, and one at the node's agent."""
+        secret, ca_file = self.secret("lictor-management"), self.folder / "ca.pem"
+        ca_file.write_bytes(secret["ca.pem"])
+        service = ConnectionSettings(
+            address=f"https://{self.get('service', 'lictor')['spec']['clusterIP']}:8501",
+            ca_file=str(ca_file),
+            server_name="server.dc1.consul",
+            token=secret["token"].decode(),
+        )
+        agent = ConnectionSettings(address=f"unix://{SOCKET}", token=service.token)
+        return [Writer("service", service), Writer("agent", agent)]
+
+    @contextmanager
+    def writing(self, what: str) -> Iterator[None]:
+        """A step in which no write may fail or be lost."""
+        with self.steps(what), ExitStack() as stack:
+            for writer in self.writers:
+                stack.enter_context(writer.running())
+            yield
+        for writer in self.writers:
+            expect(not writer.failures, f"no failed write: {writer.failures}")
+            self.steps.note(f"the slowest write at the {writer.prefix}: {writer.slowest:.2f} s")
+        self.check_keys()
+
+    def check_keys(self) -> None:
+        for writer in self.writers:
+            expect(bool(writer.acknowledged), "acknowledged writes")
+            expect(not (lost := writer.lost()), f"no lost write: {lost}")
+        self.steps.note(f"none of {sum(len(it.acknowledged) for it in self.writers)} keys is lost")
+
+    def addresses(self) -> set[str]:
+        return {self.get("pod", name)["status"]["podIP"] for name in SERVERS}
+
+    def voters(self) -> list[str]:
+        rows = self.lictor("operator", "raft", "list-peers").splitlines()[1:]
+        return sorted(row.split()[0] for row in rows if "true" in row.split())

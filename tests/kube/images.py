@@ -1,0 +1,51 @@
+"""Builds Lictor's image and the stand-ins of :mod:`containers` into one archive for a node.
+
+On the node, each is ``local/NAME:1``. The node itself adds ``local/busybox:1``.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Collection
+from pathlib import Path
+
+from containers import engine, image, packaged
+from containers.shell import CommandFailed, Steps, run
+from support.processes import REPOSITORY
+
+LICTOR = "local/lictor:1"
+ARCHIVE = "node-images.tar"
+
+
+def build(names: Collection[str], directory: Path, steps: Steps) -> Path:
+    """The archive with Lictor and ``names``, of ``image.STOCK`` or ``packaged.IMAGES``."""
+    image.fetch(steps)
+    if packaged.IMAGES.keys() & names:
+        packaged.fetch(steps)
+    if engine.isolated(list(names), directory, __name__):
+        raise CommandFailed("the images were not built")
+    return directory / ARCHIVE
+
+
+def _build_in_engine(names: Collection[str], directory: Path) -> None:
+    steps, seconds = Steps(), image.MAKE_SECONDS
+    with engine.started(directory, None, steps):
+        flags = [f"--build-arg={key}={it}" for key, it in image.brought_along(steps).items()]
+        if packaged.IMAGES.keys() & names:
+            packaged.build(steps)
+        with steps("Lictor's image, and the archive"):
+            run("docker", "build", "--quiet", *flags, "--tag", LICTOR, REPOSITORY, seconds=seconds)
+            tags = {name: f"local/{name}:1" for name in names}
+            for name, tag in tags.items():
+                run("docker", "tag", packaged.PREFIX + name, tag, seconds=seconds)
+            run(
+                "docker", "save", "-o", directory / ARCHIVE, LICTOR, *tags.values(), seconds=seconds
+            )
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("names", nargs="*")
+    parser.add_argument("--within", type=Path)
+    arguments = parser.parse_args()
+    _build_in_engine(arguments.names, arguments.within)

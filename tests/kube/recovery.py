@@ -1,0 +1,105 @@
+"""What a release survives: an interrupted set-up, and the loss or replacement of each secret."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+from containers.story import expect
+
+from kube.story import Story
+
+GUIDE, REFERENCE = "docs/guides/kubernetes.md", "docs/reference/helm.md"
+AGENT, ADMIN = (f"--selector=app.kubernetes.io/component={it}" for it in ("agent", "admin"))
+
+
+class RecoveryStory(Story):
+    def play(self) -> None:
+        self.interrupt_the_setup()
+        self.lictor("kv", "put", "kept", "yes")
+        self.manual(GUIDE, "snapshot save")
+        self.lose_the_secret()
+        self.rebuild_the_node()
+        self.rotate()
+        self.start_anew()
+
+    def interrupt_the_setup(self) -> None:
+        with self.steps("the set-up, killed once it has stored the secrets"):
+            self.manual(GUIDE, "helm install", "--wait=false")
+            first = self.until("the secrets", lambda: self.secret("lictor-management"))
+            expect("init.tgz" in first, "the set-up has not ended")
+            self.kubectl("delete", "pod", ADMIN, "--grace-period=0", "--force")
+            self.until_ready()
+            del first["init.tgz"]
+            expect(self.secret("lictor-management") == first, "the same secrets")
+
+    def lose_the_secret(self) -> None:
+        hosts, token = self.hosts(), self.secret("lictor-management")["token"]
+        with self.steps("uninstalled, all Secrets deleted, and installed: no new secret"):
+            self.manual(GUIDE, "helm uninstall")
+            self.kubectl("delete", "secrets", "--all")
+            self.manual(GUIDE, "helm install", "--wait=false")
+            self.until("the refusal", self.admin_log, lambda it: "is missing" in it)
+            self.kubectl("rollout", "status", "statefulset/lictor-server")
+            expect("lictor-management" not in self.kubectl("get", "secrets"), "no new Secret")
+        with self.steps("the Secret made from a server's volume: the same cluster"):
+            self.manual(REFERENCE, "initial_management")
+            self.until_ready()
+            expect(self.secret("lictor-management")["token"].strip() == token, "the same token")
+            self.until("the same hosts", self.hosts, lambda it: it == hosts)
+            self.check_key()
+
+    def rebuild_the_node(self) -> None:
+        with self.steps("the invitation withdrawn, and the node's data deleted: a new agent"):
+            old, held = self.node_agents(), self.secret("lictor-agent")
+            self.lictor("host", "withdraw", held["invitation-id"].split()[0].decode())
+            self.until("an invitation", lambda: self.secret("lictor-agent") != held)
+            shutil.rmtree("/var/lib/lictor-agent/state")
+            self.kubectl("delete", "pod", AGENT)
+            (new,) = self.until("a new agent", lambda: self.node_agents() - old)
+        with self.steps("that agent removed: another one"):
+            self.lictor("host", "remove", *old)
+            self.lictor("host", "remove", new)
+            self.until("another agent", lambda: self.node_agents() - old - {new})
+            self.until_ready()
+
+    def rotate(self) -> None:
+        with self.steps("the management token, the sync's token and the agent CA replaced"):
+            before = [*map(self.secret, ("lictor-management", "lictor-pod-mesh"))]
+            read = "acl", "token", "read", "-self", "-format=json", "-token-file="
+            token = json.loads(self.lictor(*read, f"-token={before[1]['token'].decode()}"))
+            self.lictor("acl", "token", "delete", f"-id={token['AccessorID']}")
+            self.lictor("operator", "rotate", "agent-ca")
+            self.manual(REFERENCE, "rotate management-token")
+            for name, old in zip(("lictor-management", "lictor-pod-mesh"), before, strict=True):
+                self.until(
+                    f"a new token and CA in {name}",
+                    lambda name=name: self.secret(name),
+                    lambda new, old=old: all(it not in old.values() for it in new.values()),
+                )
+        with self.steps("a server's volume deleted after that"):
+            self.kubectl("delete", "--wait=false", "pvc/data-lictor-server-0")
+            self.kubectl("delete", "pod/lictor-server-0")
+            self.until_ready()
+            self.check_key()
+
+    def start_anew(self) -> None:
+        with self.steps("the namespace deleted"):
+            self.manual(GUIDE, "helm uninstall")
+            self.kubectl("delete", "namespace", "lictor")
+        self.install()  # the node still has the data of the old cluster's agent
+        with self.steps("the snapshot restored in the new cluster"):
+            self.manual(REFERENCE, "snapshot restore")
+            self.check_key()
+            self.until("the node's agent", self.node_agents)
+            self.until_ready()
+
+    def admin_log(self) -> str:
+        return self.kubectl("logs", "deploy/lictor-admin")
+
+    def node_agents(self) -> set[str]:
+        live = (name for name, status in self.hosts().items() if status == "alive")
+        return {name for name in live if name.startswith("k8s-")}
+
+    def check_key(self) -> None:
+        self.until("the key", lambda: self.lictor("kv", "get", "kept"), lambda it: it == "yes\n")
