@@ -74,6 +74,31 @@ spec:
             - {name: chart, mountPath: /chart}
             - {name: enrollment, mountPath: /enrollment}
             - {name: tmp, mountPath: /tmp}
+        # Tells this node's sidecars about the pods and Services of the mesh.
+        - name: sync
+          {{- include "lictor.container" . | nindent 10 }}
+          command: [lictor, sync, pods]
+          args:
+            - -node=$(NODE_NAME)
+            - -listen=:8080
+            {{- range $name, $namespace := .Values.names }}
+            - {{ printf "-name=%s=%s" $name $namespace | quote }}
+            {{- end }}
+          env:
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: LICTOR_HTTP_ADDR, value: "unix:///run/lictor-mesh/agent/socket.http"}
+            - {name: LICTOR_HTTP_TOKEN_FILE, value: /credentials/token}
+          readinessProbe:
+            httpGet: {port: 8080, path: /ready}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 10m, memory: 96Mi}
+          volumeMounts:
+            - {name: sockets, mountPath: /run/lictor-mesh/agent, readOnly: true}
+            - {name: table, mountPath: /run/lictor-mesh/sync}
+            - {name: token, mountPath: /credentials}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: state, hostPath: {path: /var/lib/lictor-agent, type: DirectoryOrCreate}}
         - {name: sockets, hostPath: {path: /run/lictor-mesh/agent, type: DirectoryOrCreate}}
