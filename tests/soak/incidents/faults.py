@@ -7,6 +7,7 @@ from functools import partial
 from support.polling import eventually
 from support.site.simulated import SimulatedSite
 
+from lictor.registry.membership.events import MemberStatus
 from soak.invariants import hold
 
 from .incident import LEAF_PATH
@@ -371,6 +372,19 @@ async def clone(incident, *, restarts=False):
 async def restart_beside_clone(incident):
     """A server restarts during a partition, which has a clone on the side of the minority."""
     await clone(incident, restarts=True)
+    site = incident.site
+
+    def is_gossip_right():
+        members = (
+            site.agents[at].cluster.pool.member(it) for at in site.names for it in site.names
+        )
+        return all(
+            it and (it.status, it.address) == (MemberStatus.ALIVE, site.address(it.name)[0])
+            for it in members
+        )
+
+    # An agent that met the clone first holds the name until 30 s after the clone has failed.
+    await eventually(is_gossip_right, within=120.0, interval=1.0)
 
 
 ORDINARY = (crash, partition)
