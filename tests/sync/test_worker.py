@@ -242,6 +242,19 @@ def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):
     wait_for("the log", lambda: world.logged("removed instances from the catalog", count=1))
 
 
+def test_a_sidecar_has_no_service_in_kubernetes_and_a_gateway_has_one(world):
+    proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "db"}}
+    register_external(world.admin, "earlier")
+    stop = world.start(k8s_write_namespace="other")
+    world.expect_names("earlier")
+    stop()
+    for name in ("earlier", "db-sidecar-proxy"):
+        register_external(world.admin, name, **proxy)
+    register_external(world.admin, "edge", Kind="ingress-gateway")
+    world.start(k8s_write_namespace="other")
+    world.expect_names("edge")
+
+
 def test_the_catalog_gets_the_zone_and_leftovers_of_consul_k8s_are_reported(world):
     world.kube.put(endpoint_slice("web", endpoint("10.0.0.1") | {"zone": "eu-1"}))
     world.start()

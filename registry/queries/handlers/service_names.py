@@ -114,10 +114,11 @@ class NameRows(RowSource):
 
 
 def _redacted(instance: CatalogService) -> CatalogService:
-    """What the Kubernetes sync must know of an instance: its name, its tags and who synced it."""
+    """What the Kubernetes sync must know of an instance: its name, kind, tags and origin."""
     meta, kept = instance.service_meta, (sync_status.CLUSTER_KEY, sync_status.NAMESPACE_KEY)
     return CatalogService(
         service_name=instance.service_name,
+        service_kind=instance.service_kind,
         service_tags=instance.service_tags,
         service_meta={key: meta[key] for key in kept if key in meta},
         id="",
@@ -126,7 +127,6 @@ def _redacted(instance: CatalogService) -> CatalogService:
         datacenter="",
         tagged_addresses=None,
         node_meta=None,
-        service_kind="",
         service_id="",
         service_address="",
         service_port=0,

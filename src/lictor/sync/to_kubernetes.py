@@ -26,6 +26,8 @@ ECHO_TIMEOUT: Final = 5.0
 """Seconds for the watch to show a write, before it is sent again."""
 CONFLICT: Final = 409
 NOT_FOUND: Final = 404
+SIDECAR: Final = "connect-proxy"
+"""The kind that gets no Service: only other proxies dial it. Gateways have ordinary callers."""
 HIDDEN: Final = "ACLs may hide it from this token, so its Service stays"
 
 
@@ -112,7 +114,8 @@ class ToKubernetes:
 
 def not_synced(options: Options) -> str:
     """A filter by instance: a pod that joins a catalog service must not take its name away."""
-    return f"{json.dumps(options.consul_k8s_tag)} not in ServiceTags"
+    not_sidecar = f'ServiceKind != "{SIDECAR}"'
+    return f"{json.dumps(options.consul_k8s_tag)} not in ServiceTags and {not_sidecar}"
 
 
 def datacenter_of(client: Client) -> str:
@@ -126,13 +129,18 @@ def datacenter_of(client: Client) -> str:
 
 
 def is_gone(client: Client, name: str, options: Options) -> bool:
-    """Whether the leader knows only synced instances of ``name``, and ACLs would not hide one.
+    """Whether the leader knows ``name`` as a sidecar, or has only synced instances of it.
 
-    The anonymous token is not told of filtering, so its permission is checked as well.
+    A filtered response could lack other instances. The anonymous token is not told of filtering,
+    so its permission is checked as well.
     """
     if not all(allowed(client, "read", [("service", name)])):
         return False
     with parsing_response():
         found = client.http.request("GET", f"/v1/catalog/service/{name}", {"consistent": ""})
         is_synced = (options.consul_k8s_tag in (it["ServiceTags"] or ()) for it in found.value())
-        return not found.is_filtered and all(is_synced)
+        if not found.is_filtered and all(is_synced):
+            return True
+        # Only the list of names tells the kind of an instance whose node the token cannot read.
+        sidecars = {"filter": f'ServiceKind == "{SIDECAR}"', "consistent": ""}
+        return name in client.http.request("GET", "/v1/catalog/services", sidecars).value()
