@@ -20,6 +20,10 @@ MAX_BYTES: Final = 1024 * 1024
 _USERINFO: Final = re.compile(r"(?<=://)[^/\s]*@")
 
 
+class Forbidden(Refused):
+    """The server answered 403. Its administrator can grant the permission."""
+
+
 class HTTPClient(Protocol):
     """Fetches JSON documents for the leader."""
 
@@ -43,6 +47,7 @@ class RealHTTPClient:
     async def ask(self, url: str, *, ca_cert: str, token: str = "", body: Any = None) -> Any:
         """See :class:`HTTPClient`."""
         method = "GET" if body is None else "POST"
+        kind = Refused
         try:
             async with open_response(
                 method,
@@ -54,6 +59,7 @@ class RealHTTPClient:
                 json=body,
             ) as response:
                 if not 200 <= response.status < 300:
+                    kind = Forbidden if response.status == 403 else Refused
                     raise RequestFailed(f"{response.status} {response.reason}")
                 content = await read_body(response, MAX_BYTES)
             return msgspec.json.decode(content)
@@ -63,4 +69,4 @@ class RealHTTPClient:
             why = str(error)
         # an unauthenticated caller reads this; a status line need not be valid UTF-8
         message = _USERINFO.sub("", f"{method} {url}: {why}"[:4096])
-        raise Refused(message.encode(errors="replace").decode())
+        raise kind(message.encode(errors="replace").decode())

@@ -18,7 +18,7 @@ from lictor.runtime.interfaces import Clock
 
 from . import jwt
 from .binding_rules import Identity, KubernetesClaims, ServiceAccount
-from .http_client import TIMEOUT, HTTPClient
+from .http_client import TIMEOUT, Forbidden, HTTPClient
 from .jwks import KeyCache, Provider
 from .methods import JWTSettings, KubernetesSettings, PublicKey, public_key, settings_of
 
@@ -112,18 +112,23 @@ class LoginValidator:
                 raise Overloaded(BUSY)
             return await self._service_account(settings, proof)
 
+    async def _ask(
+        self, settings: KubernetesSettings, path: str, *, needs: str, body: Any = None
+    ) -> Any:
+        url, token = settings.host.rstrip("/") + path, settings.service_account_jwt
+        try:
+            return await self._web.ask(url, ca_cert=settings.ca_cert, token=token, body=body)
+        except Forbidden as error:
+            message = f"the account of Config.ServiceAccountJWT must be allowed to {needs}: {error}"
+            raise Refused(message) from error
+
     async def _service_account(self, settings: KubernetesSettings, proof: str) -> Identity:
         """Look up the service account of ``proof`` at the Kubernetes API server."""
-        host, ca_cert, token = (
-            settings.host.rstrip("/"),
-            settings.ca_cert,
-            settings.service_account_jwt,
-        )
         audiences = {"audiences": settings.audiences} if settings.audiences else {}
-        review = await self._web.ask(
-            f"{host}/apis/authentication.k8s.io/v1/tokenreviews",
-            ca_cert=ca_cert,
-            token=token,
+        review = await self._ask(
+            settings,
+            "/apis/authentication.k8s.io/v1/tokenreviews",
+            needs="create tokenreviews",
             body={
                 "apiVersion": "authentication.k8s.io/v1",
                 "kind": "TokenReview",
@@ -145,10 +150,10 @@ class LoginValidator:
                 "Kubernetes accepted the token, but not as that of a service account"
             )
         namespace, name = parts.groups()
-        account = await self._web.ask(
-            f"{host}/api/v1/namespaces/{namespace}/serviceaccounts/{name}",
-            ca_cert=ca_cert,
-            token=token,
+        account = await self._ask(
+            settings,
+            f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}",
+            needs="get serviceaccounts",
         )
         annotations = _member(_member(account, "metadata"), "annotations")
         found = ServiceAccount(

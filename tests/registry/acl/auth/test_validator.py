@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from support.catalog import auth_method
 
 from lictor.raft.simulation.world import World
-from lictor.registry.acl.auth import jwks, validator
+from lictor.registry.acl.auth import http_client, jwks, validator
 from lictor.registry.errors import Overloaded, PermissionDenied, Refused
 
 BASE = "https://id.example"
@@ -45,6 +45,8 @@ class Provider:
         await asyncio.sleep(self.delay)
         if found is None:
             raise Refused("503 Service Unavailable")
+        if isinstance(found, Exception):
+            raise found
         return found
 
     def token(self, key=KEY, kid="old", algorithm="ES256", **changes):
@@ -322,6 +324,17 @@ def test_a_token_review_must_confirm_an_audience_only_if_the_method_has_some(pro
     assert "audiences" not in provider.bodies[0]["spec"]
     with pytest.raises(PermissionDenied):
         provider.run(provider.prove(provider.token(), KUBERNETES | {"Audiences": ["lictor"]}))
+
+
+@pytest.mark.parametrize(
+    ("denied", "permission"),
+    [("tokenreviews", "create tokenreviews"), ("web", "get serviceaccounts")],
+)
+def test_a_login_names_the_permission_that_the_reviewer_lacks(provider, denied, permission):
+    review(provider, "system:serviceaccount:default:web")
+    provider.documents[denied] = http_client.Forbidden("403 Forbidden")
+    found = provider.refusal(config=KUBERNETES)
+    assert all(part in found for part in ("ServiceAccountJWT", permission, "403"))
 
 
 def test_reviews_wait_for_a_turn_but_not_for_long(provider):
