@@ -29,7 +29,7 @@ PYTHON = "3.11"
 PACKAGES = (
     "python3,python3-venv,python3-pip,ca-certificates,nginx,redis-server,"
     # those of the Dockerfile, whose apt reaches nothing here
-    "binutils,busybox,curl,jq,netcat-openbsd,libnftables1"
+    "binutils,busybox,curl,jq,netcat-openbsd,libnftables1,iptables"
 )
 OWN = "lictor-compose-test/python"
 MAKE_SECONDS = 600.0

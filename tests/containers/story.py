@@ -13,7 +13,7 @@ from urllib.error import HTTPError
 from support.polling import attempts
 
 from containers.engine import compose_command
-from containers.shell import CommandFailed, Steps, words_of
+from containers.shell import CommandFailed, Steps, run, words_of
 from containers.stack import AGENTS, CLIENTS, FIRST_NET, OTHER_NET, Stack
 from lictor.cli.demo.context import resolve_srv
 from lictor.cli.demo.topology import APPS, SERVERS
@@ -70,6 +70,7 @@ class Story:
         """From the first start to the last look."""
         self.begin()
         self.use()
+        self.redirect()
         self.lose_one()
         self.lose_the_leader()
         self.lose_all()
@@ -95,6 +96,20 @@ class Story:
             found = resolve_srv("api.service.consul", DNS)
             apps = [one for one in APPS if one.name == "api"]
             expect(len(found) == len(apps), f"{len(apps)} answers, not {found}")
+
+    def redirect(self) -> None:
+        """Run the image as a pod's init container would, in a network of its own."""
+        script = (
+            "lictor connect redirect-traffic -proxy-uid 1234 -proxy-inbound-port 20000"
+            " && iptables-save -t nat"
+        )
+        with self.steps("redirect-traffic as root with NET_ADMIN"):
+            rules = run(
+                *("docker", "run", "--rm", "--network=none", "--user=0", "--cap-drop=ALL"),
+                *("--cap-add=NET_ADMIN", "--entrypoint=sh", "lictor", "-c", script),
+                seconds=HEAL_SECONDS,
+            )
+            expect("--to-ports 15001" in rules, f"a rule for the outbound listener, not {rules}")
 
     def lose_one(self) -> None:
         """Kill a server that does not lead; nothing stops; bring it back."""
