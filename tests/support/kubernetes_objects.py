@@ -66,7 +66,7 @@ def write_kubeconfig(path, server, token, ca_file=None):
     return path
 
 
-def documented_policy(guide="kubernetes"):
+def documented_policy(guide="kubernetes-sync"):
     return re.search(
         r"```hcl\n(.*?)```", (ROOT / f"docs/guides/{guide}.md").read_text(), re.DOTALL
     )[1]
