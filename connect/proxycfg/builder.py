@@ -12,6 +12,7 @@ from lictor.connect.discovery import extension_scope, upgrades
 from lictor.connect.discovery.config_entries import AccessLogs, InstanceRateLimits, TransparentProxy
 
 from . import agent_responses as api
+from .neighbors import IS_POD
 from .settings import block, merged, number, of_proxy, of_upstream, text
 from .snapshot import PERMISSIVE, TCP, Address, Bounds, Leaf, Policy, Public, Rule, Snapshot
 from .spec import QUERY, ProxySpec
@@ -48,7 +49,9 @@ def assemble(
     usual = own.protocol if own else text(proxies.config or {}, "protocol", TCP)
     datacenter = responses.datacenter
     mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
-    if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
+    # a permissive proxy would take the mesh's calls to a pod's declared port for plaintext
+    may_permit = mesh.allow_enabling_permissive_mutual_tls and IS_POD not in spec.config
+    if mutual_tls == PERMISSIVE and not may_permit:
         mutual_tls = "strict"
     checks, limits = responses.exposed_checks, service.rate_limits.instance_level
     caller = Caller.of(roots, datacenter, spec.locality, spec.settings.mesh_gateway.mode)

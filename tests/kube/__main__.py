@@ -16,10 +16,15 @@ from support.soak import cannot_run
 
 from kube import images, node
 from kube.chart import ChartStory
+from kube.mesh import MeshStory
 from kube.recovery import RecoveryStory
 from kube.story import Story
 
-STORIES: dict[str, type[Story]] = {"chart": ChartStory, "recovery": RecoveryStory}
+STORIES: dict[str, type[Story]] = {
+    "chart": ChartStory,
+    "recovery": RecoveryStory,
+    "mesh": MeshStory,
+}
 
 
 def on_node(name: str, directory: Path, steps: Steps, *, by_hand: bool) -> None:

@@ -6,19 +6,23 @@ On the node, each is ``local/NAME:1``. The node itself adds ``local/busybox:1``.
 from __future__ import annotations
 
 import argparse
+import shutil
 from collections.abc import Collection
+from importlib.util import find_spec
 from pathlib import Path
 
-from containers import engine, image, packaged
+from containers import engine, image, packaged, probe
 from containers.shell import CommandFailed, Steps, run
 from support.processes import REPOSITORY
+
+from kube import node
 
 LICTOR = "local/lictor:1"
 ARCHIVE = "node-images.tar"
 
 
 def build(names: Collection[str], directory: Path, steps: Steps) -> Path:
-    """The archive with Lictor and ``names``, of ``image.STOCK`` or ``packaged.IMAGES``."""
+    """The archive with Lictor and ``names``, such as ``stock`` and those of ``image.STOCK``."""
     image.fetch(steps)
     if packaged.IMAGES.keys() & names:
         packaged.fetch(steps)
@@ -27,12 +31,27 @@ def build(names: Collection[str], directory: Path, steps: Steps) -> Path:
     return directory / ARCHIVE
 
 
+def _build_stock(context: Path) -> None:
+    """One image with nginx, Redis, etcd and the probe of the comparison."""
+    for name in ("h2", "hpack", "hyperframe"):
+        shutil.copytree(
+            Path(find_spec(name).origin).parent, context / "probe" / name, dirs_exist_ok=True
+        )
+    shutil.copy(probe.__file__, context / "probe")
+    for name in ("etcd", "etcdctl"):
+        shutil.copy(node.PROGRAMS / "conda/bin" / name, context)
+    steps = f"FROM {packaged.PREFIX}api\nCOPY etcd etcdctl /usr/local/bin/\nCOPY probe /probe"
+    image.build(f"{packaged.PREFIX}stock", steps, "--file=-", context)
+
+
 def _build_in_engine(names: Collection[str], directory: Path) -> None:
     steps, seconds = Steps(), image.MAKE_SECONDS
     with engine.started(directory, None, steps):
         flags = [f"--build-arg={key}={it}" for key, it in image.brought_along(steps).items()]
         if packaged.IMAGES.keys() & names:
             packaged.build(steps)
+        if "stock" in names:
+            _build_stock(directory / "stock")
         with steps("Lictor's image, and the archive"):
             run("docker", "build", "--quiet", *flags, "--tag", LICTOR, REPOSITORY, seconds=seconds)
             tags = {name: f"local/{name}:1" for name in names}

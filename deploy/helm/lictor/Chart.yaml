@@ -4,4 +4,4 @@ description: A Consul-compatible service registry and service mesh
 type: application
 version: 0.5.0
 appVersion: 0.5.0
-kubeVersion: ">=1.29.0-0"
+kubeVersion: ">=1.30.0-0"

@@ -19,6 +19,7 @@ from lictor.client.errors import AgentError
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.proxycfg.neighbors import (
     INBOUND_PORT,
+    IS_POD,
     NEIGHBORS,
     OWN_ADDRESSES,
     Neighbors,
@@ -139,10 +140,9 @@ class ContainerInstance:
                 "bind_port": SIDECAR_PORT,
                 INBOUND_PORT: 0 if settings.is_job else OTHER_PORTS,
                 OWN_ADDRESSES: " ".join(settings.addresses),
+                **({IS_POD: True} if settings.pod else {}),
             },
         }
-        if settings.pod:  # calls with mutual TLS also arrive at a pod's declared port
-            proxy["MutualTLSMode"] = "strict"
         service: dict[str, Any] = {
             "Name": settings.name,
             "Port": settings.port,
