@@ -11,6 +11,7 @@ from pathlib import Path
 
 from containers.shell import run, works
 from containers.story import expect
+from support import programs
 
 from kube.host import LICTOR, Host
 from kube.images import LICTOR as IMAGE
@@ -153,7 +154,7 @@ class ChartStory(Story):
     def check_sync(self, host: Host) -> None:
         with self.steps("the host resolves a Service, and the catalog's services have Services"):
             address = self.get("pod", "web", namespace="shop")["status"]["podIP"]
-            dig = "dig", "+short", "web-shop.service.consul"
+            dig = str(programs.find("dig")), "+short", "web-shop.service.consul"
             local = "@127.0.0.1", "-p8600"
             self.until("the name", lambda: host.run(*dig, *local), lambda it: address in it)
             dns = self.get("service", "lictor-dns")["spec"]["clusterIP"]

@@ -14,6 +14,8 @@ SERIAL = "--timeout 900 --cpu-times=20"
 PARALLEL = f"{SERIAL} -n 3 --dist loadfile --no-loadscope-reorder"
 DATACENTERS = "-m soak.upgrade_datacenters"
 STACKS = "-m containers --own --only"
+KUBE = "-m kube --only"
+NODE = "micromamba iptables iproute2 openssl curl root"
 MIGRATION = "-m soak.migration --dwell"
 NEMESIS = "-m support.nemesis --seed {seed} --thorough"
 HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
@@ -70,8 +72,8 @@ RELEASE_CHECK = [
         limit=2700,
     ),
     light("rotations", 320, "-m soak.rotations", "envoy"),
-    light("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
-    light("kubernetes", 265, "-m soak.kubernetes_sync"),
+    light("kubernetes", 400, f"{KUBE} chart", NODE, limit=2700),
+    light("kubernetes-sync", 265, "-m soak.kubernetes_sync"),
     light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-secondary-first", 300, f"{DATACENTERS} --first dc2 --servers 1", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),
@@ -103,6 +105,8 @@ SOAK = [
     Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
+    Part("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
+    Part("kubernetes-recovery", 450, f"{KUBE} recovery", NODE, limit=2700),
     Part("live-move", 800, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]

@@ -83,6 +83,9 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- include "lictor.client" (list . "/management") | nindent 12 }}
           {{- include "lictor.probes" . | nindent 10 }}
+          # The Service needs a moment to stop sending new connections here.
+          lifecycle:
+            preStop: {exec: {command: [sleep, "2"]}}
           resources: {{ toJson .Values.servers.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
