@@ -1,6 +1,5 @@
 """The Helm chart's set-up, without Kubernetes. ``tests/kube`` runs the chart on a real node."""
 
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -22,7 +21,7 @@ READ, WRITE = (f'service "a" {{ policy = "{it}" }}' for it in ("read", "write"))
 @pytest.fixture
 def cluster():
     with testing.cluster(1, acls=True) as servers:
-        settings = ConnectionSettings(address=servers.leader.http_address, token=servers.token)
+        settings = ConnectionSettings(address=servers.leader.address, token=servers.token)
         with closing(HTTPClient(settings)) as client:
             yield client
 
@@ -63,11 +62,12 @@ def test_only_the_charts_binding_rules_are_removed(cluster):
     ],
 )
 def test_the_nodes_invitation_is_renewed_if_it_is_old_withdrawn_or_of_another_ca(
-    agent, listed, days_left, signer, expected
+    agent, monkeypatch, listed, days_left, signer, expected
 ):
+    monkeypatch.setattr(access, "time", lambda: 0)
     new = NewInvitation(
         id="next", secret="new", datacenter="dc1", server=False, name="", name_prefix="k8s-",
-        max_hosts=9, hosts=0, remove_after=0, expires_at=int(time.time()) + days_left * DAY,
+        max_hosts=9, hosts=0, remove_after=0, expires_at=days_left * DAY,
         used_by="",
     )  # fmt: skip
     agent.answers[f"GET {access.INVITATIONS}"] = msgspec.json.encode(

@@ -144,10 +144,11 @@ class ChartStory(Story):
 
     def upgrade_under_writes(self) -> None:
         secrets, addresses = [*map(self.secret, SECRETS)], self.addresses()
-        with self.writing("helm upgrade, with the sync and a plain name"):
-            self.upgrade("--set=sync.enabled=true,names.web=shop")
-        with self.steps("all servers have moved, the secrets are the same, and web has its name"):
-            expect(addresses.isdisjoint(self.addresses()), "new pods")
+        with self.writing("helm upgrade, with the sync, which replaces the servers' pods"):
+            self.upgrade("--set=sync.enabled=true")
+        expect(addresses.isdisjoint(self.addresses()), "new pods")
+        with self.steps("helm upgrade, with a plain name: the secrets are still the same"):
+            self.upgrade("--set=names.web=shop")
             expect([*map(self.secret, SECRETS)] == secrets, "the same secrets")
             expect(self.identities() == ["web", "web--shop"], "the identity web")
 
