@@ -237,6 +237,10 @@ class MeshStory(Story):
         secret = self.lictor("acl", "token", "create", "-service-identity=billing", "-format=json")
         token = f"CONSUL_HTTP_TOKEN={json.loads(secret)['SecretID']}"
 
+        pairs = ("billing", "api--shop"), ("*", "billing")
+        for pair in pairs:  # the host's agent denies by default
+            self.lictor("intention", "create", "-allow", *pair)
+
         def statuses() -> list[str]:
             curl = "curl", "-s", "-o/dev/null", "-w%{http_code}", "http://127.0.0.1:9000/"
             answers = (self.shop.ask(it, to_host)[0] for it in ("client", *self.shop.pods("envoy")))
@@ -248,8 +252,8 @@ class MeshStory(Story):
             host.running("run", "env", token, LICTOR, "run", *flags, "--", *server),
         ):
             self.until("calls", statuses, lambda it: set(it) == {"200"})
-            self.lictor("intention", "create", "-deny", "billing", "api--shop")
-            self.lictor("intention", "create", "-deny", "*", "billing")
+            for pair in pairs:
+                self.lictor("intention", "create", "-replace", "-deny", *pair)
             self.until("denied calls", statuses, lambda it: "200" not in it, seconds=15)
 
     def keep_identities(self) -> None:
@@ -275,7 +279,6 @@ class MeshStory(Story):
             )
         with self.steps("the doctor names the pod that did not pass through inject"):
             wait_for("a finding", lambda: "plain/client" in self.doctor(), seconds=30)
-        self.steps.note(self.doctor())
 
     def doctor(self) -> str:
         """The doctor's report, whatever its exit code."""
