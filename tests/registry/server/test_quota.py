@@ -203,9 +203,14 @@ async def test_manual_addresses_are_bounded_and_can_be_removed_from_a_full_state
         addresses = tuple(f"fd00::{number}:{each}" for each in range(count))
         return SetManualVirtualIPs(f"s{number}", addresses, assigns=True)
 
+    def assign_to_new(number):
+        proxy = replace(service("p").proxy, destination_service_name=f"s{number}")
+        leader.log.commit(RegisterEntity(HOST, service("p", kind="connect-proxy", proxy=proxy)))
+        return assign(number)
+
     leader = Leader()
     leader.log.commit(SetFormat(13, hold=False))
-    await leader.flood(assign)
+    await leader.flood(assign_to_new)
     assert leader.size < 1.03 * QUOTA
     assert leader.serves_another_team()
     assert all(leader.admits(assign(number, 0), "flooder") for number in range(100))

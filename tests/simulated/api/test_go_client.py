@@ -210,7 +210,7 @@ async def test_virtual_ips_are_shown_and_assigned(user):
     (found,) = await user.get("/health/connect/web")
     virtual = found["Service"]["TaggedAddresses"]["consul-virtual"]
     path, ips = "/internal/service-virtual-ip", ["10.96.0.7"]
-    assert not (await user.put(path, {"ServiceName": "*", "ManualVIPs": ips}))["Found"]
+    assert not (await user.put(path, {"ServiceName": "none", "ManualVIPs": ips}))["Found"]
     await user.put(path, {"ServiceName": "db", "ManualVIPs": ips})
     assert await user.put(path, {"Service": "web", "ManualVIPs": ips}) == {
         "Found": True,

@@ -168,23 +168,13 @@ def test_manual_addresses_outlast_the_last_instance_only_from_format_13_on():
 
 def test_a_service_without_instances_has_an_address_only_while_it_has_manual_ones():
     log = Log()
-    assert log.commit(LASTING, MANUAL) == []
-    log.commit(EnableEntryVirtualIPs(any_mode=True))
+    assert log.commit(LASTING, EnableEntryVirtualIPs(any_mode=True), MANUAL) is None
+    log.commit(sidecar("api"), MANUAL, LAST_GOES)
     assert set(addresses(log)) == {"api"}
+    assert (log.commit(NO_MANUAL), addresses(log)) == ([], {})
+    log.commit(sidecar("api"), MANUAL, LAST_GOES, sidecar("db"))
     assert log.commit(replace(MANUAL, service="db")) == ["api"]
     assert set(addresses(log)) == {"db"}
-    for _ in range(2):
-        assert (log.commit(replace(NO_MANUAL, service="db")), addresses(log)) == ([], {})
-    log.commit(MANUAL, sidecar("api"), NO_MANUAL)
-    assert set(addresses(log)) == {"api"}
-    log.commit(LAST_GOES)
-    assert addresses(log) == {}
-
-
-@pytest.mark.parametrize("name", ["*", "x" * 193, "a\0b"])
-def test_a_name_that_no_proxy_could_dial_gets_no_manual_address(name):
-    log = Log()
-    assert (log.commit(LASTING, replace(MANUAL, service=name)), addresses(log)) == (None, {})
 
 
 @simulated()

@@ -118,7 +118,7 @@ class AssignedVirtualIPs(TypedDict):
     body=ManualVirtualIPsBody,
 )
 def assign_virtual_ips(request: Request) -> Propose[AssignedVirtualIPs]:
-    """Replace the manual virtual IPs of a service, which need not have an instance."""
+    """Replace the manual virtual IPs of a service that has a proxy or a routing entry."""
     try:
         body = request.decode(ManualVirtualIPsBody)  # first, so that the audit log has the name
     finally:

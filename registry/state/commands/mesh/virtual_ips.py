@@ -29,7 +29,6 @@ from lictor.connect.discovery.config_entries import (
     TerminatingGateway,
     links,
 )
-from lictor.registry.config_entries.validation import fits_handshake
 from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs, SetManualVirtualIPs
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import Feature, ServiceInstance, VirtualAddress
@@ -147,10 +146,9 @@ def enable_for_entries(tx: Transaction, write: EnableEntryVirtualIPs) -> bool:
 def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | None:
     """Give the addresses to the service, and take them from any other; see the command."""
     table = tx.state.virtual_addresses
-    own, lasts = table.rows.get(command.service), _manual_lasts(tx.state)
+    own = table.rows.get(command.service)
     if own is None:
-        may_wait = lasts and command.service != WILDCARD and fits_handshake(command.service)
-        if not (may_wait or (command.assigns and _is_reachable(tx.state, command.service))):
+        if not (command.assigns and _is_reachable(tx.state, command.service)):
             return None
         if not command.addresses:
             return []
@@ -162,7 +160,7 @@ def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | Non
         row = table.rows[name]
         tx.put(table, replace(row, manual=tuple(each for each in row.manual if each not in taken)))
     tx.put(table, replace(own, manual=command.addresses))
-    if lasts:
+    if _manual_lasts(tx.state):
         follow(tx, {own.service, *owners})
     return sorted(owners)
 
