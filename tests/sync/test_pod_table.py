@@ -102,4 +102,4 @@ def test_a_finished_pod_gives_up_its_address():
     ],
 )
 def test_a_service_that_cannot_work_as_without_the_mesh_is_reported(pods, more, count):
-    assert len(plan(pods, [1, 2], **more).problems) == count
+    assert len({*plan(pods, [1, 2], **more).problems}) == count

@@ -167,6 +167,7 @@ class PodSpec(Object, frozen=True):
     """The ``spec`` of a Pod."""
 
     node_name: str = ""
+    host_network: bool = False
     init_containers: tuple[PodContainer, ...] = ()
 
 

@@ -8,14 +8,14 @@ from support.mesh.watching import Following, agent_of_web, instance, registratio
 from lictor.connect.proxy.http.interfaces import NO_TIMEOUT
 from lictor.connect.proxy.http.routing import RouteTable
 from lictor.connect.proxy.policy.transparent import Destination, Destinations
-from lictor.connect.proxycfg.neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors
+from lictor.connect.proxycfg.neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors, ServicePort
 from lictor.connect.proxycfg.snapshot import Address, Neighbor
 
 ONE, TWO, VIRTUAL = "10.0.0.1", "10.0.0.2", "240.0.0.9"
 MAINTENANCE = {"CheckID": "_service_maintenance:db", "Status": "critical"}
 
 
-def snapshot_of(statuses=("passing", "passing"), routes=None, **fields):
+def snapshot_of(statuses=("passing", "passing"), routes=None, behind=(), **fields):
     """That of ``web``, beside two containers of ``db`` whose declared port is 80."""
     fields = {"port": 80, "other_ports": (81,), "public": (82,)} | fields
     hosts = {"db-1": ONE, "db-2": TWO}
@@ -24,6 +24,7 @@ def snapshot_of(statuses=("passing", "passing"), routes=None, **fields):
         {"db": tuple(Address(host=at, port=80) for at in (ONE, TWO, "10.0.0.3") if fields["port"])},
         {id_: Address(host=at, port=21000) for id_, at in hosts.items()},
         {"db": tuple(containers)},
+        {"db": behind},
     )
     own = registration(**{NEIGHBORS: msgspec.json.encode(neighbors).decode(), OWN_ADDRESSES: ""})
     own["Proxy"] |= {"Mode": "transparent", "Upstreams": []}
@@ -74,6 +75,19 @@ def test_health_chooses_among_containers_and_never_cuts_off_all(statuses, at_add
     assert first_choice(snapshot, ONE, 80) == at_address
     assert first_choice(snapshot, VIRTUAL, 80) == first_choice(snapshot, "10.0.0.3", 80) == at_name
     assert first_choice(snapshot, ONE, 81) == ["1:81"]
+
+
+@pytest.mark.parametrize(
+    ("is_declared", "failover", "expected"),
+    [(True, [], ["2:80"]), (True, ["spare"], ["1:21000"]), (False, ["spare"], ["2:80"])],
+)
+def test_kubernetes_chooses_a_services_pods_unless_routes_apply(is_declared, failover, expected):
+    front = ServicePort((Address(host="10.96.0.1", port=8000),), (("db-2", TWO, 80),), is_declared)
+    snapshot = snapshot_of(
+        ["passing", "critical"], chain("db", failover=failover), (front,), port=0
+    )
+    assert first_choice(snapshot, "10.96.0.1", 8000) == expected
+    assert first_choice(snapshot, TWO, 80) == ["2:80"]
 
 
 def test_a_failover_target_comes_before_a_critical_container():

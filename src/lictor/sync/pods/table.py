@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -26,9 +27,25 @@ from lictor.sync.docker.sidecar_settings import (
     Table,
 )
 from lictor.sync.errors import Problem
-from lictor.sync.objects import SERVICE_LABEL, EndpointSlice, Pod, Port, Service
+from lictor.sync.objects import SERVICE_LABEL, Endpoint, EndpointSlice, Pod, Port, Service
 
 from .names import NAME, SEPARATOR, SIDECAR
+
+
+class _Backend(NamedTuple):
+    """A pod of the mesh behind a Service, and the pod's port to which that Service leads."""
+
+    pod: Member
+    endpoint: Endpoint
+    port: int
+
+    @property
+    def is_declared(self) -> bool:
+        return self.port == self.pod.port
+
+    @property
+    def is_public(self) -> bool:
+        return self.port in self.pod.public
 
 
 class Plan:
@@ -97,60 +114,75 @@ class Plan:
         if not (re.fullmatch(NAME, own.name) and all(0 < it <= MAX_NUMBER for it in ports)):
             return None
         namespace = pod.metadata.namespace
-        if SEPARATOR in namespace:  # the name could be another namespace's
+        # the name could be another namespace's, and the address that of the node
+        if SEPARATOR in namespace or pod.spec.host_network:
             return None
         suffix = "" if self._owners.get(own.name) == namespace else SEPARATOR + namespace
         return replace(own, name=own.name + suffix, container=pod.metadata.uid.replace("-", ""))
 
-    def _front(self, service: Service, port: Port, slices: Sequence[EndpointSlice]) -> list[Front]:
-        """Nothing for a port that the node's own proxy should serve."""
-        spec = service.spec
-        endpoints = [
-            (it, self._by_host.get(it.addresses[0]), target.port)
+    def _endpoints(
+        self, service: Service, port: Port, slices: Sequence[EndpointSlice]
+    ) -> list[tuple[Endpoint, int]]:
+        """The endpoints that this node may use for a Service's ``port``, with their own ports."""
+        is_local = service.spec.internal_traffic_policy == "Local"
+        return [
+            (it, target.port)
             for each in sorted(slices, key=lambda it: (it.address_type, it.metadata.name))
             for target in each.ports or ()
             if target.port and (target.name or "") == (port.name or "")
             for it in each.endpoints or ()
-            if it.addresses
-            and (spec.internal_traffic_policy != "Local" or it.node_name == self._node)
+            if it.addresses and (it.node_name == self._node or not is_local)
         ]
-        meshed = [(it, member, target) for it, member, target in endpoints if member]
-        local = [
-            (self._local[it.proxy_id], at) for _, it, at in meshed if it.proxy_id in self._local
+
+    def _front(self, service: Service, port: Port, slices: Sequence[EndpointSlice]) -> list[Front]:
+        """Nothing for a port that the node's own proxy should serve."""
+        spec, endpoints = service.spec, self._endpoints(service, port, slices)
+        meshed = [
+            _Backend(self._by_host[it.addresses[0]], it, target)
+            for it, target in endpoints
+            if it.addresses[0] in self._by_host
         ]
-        if (kind := port.protocol.lower()) != "tcp":
-            for at in {at for own, at in local if (at, kind) not in own.public}:
-                reason = (
-                    f"{port.protocol} to its pods is dropped: to open it to all, add {at}/{kind}"
-                )
-                self.problems.append(Problem(_name(service), f"{reason} to {PUBLIC}"))
-            return []
-        if spec.type != "ClusterIP":
-            for at in {at for own, at in local if (at, kind) not in own.public}:
-                reason = f"it is closed to callers outside the mesh: to open it to all, add {at}"
-                self.problems.append(Problem(_name(service), f"{reason} to {PUBLIC}"))
-        meshed = [it for it in meshed if it[2] == it[1].port or it[2] not in it[1].public]
-        ready = [it for it in meshed if it[0].conditions.ready is not False]
+        self._report_closed(service, port.protocol.lower(), meshed)
+        meshed = [it for it in meshed if it.is_declared or not it.is_public]
+        ready = [it for it in meshed if _is_ready(it.endpoint)]
         hosts = tuple(it for it in spec.cluster_ips if it != "None")
-        if not ready and any(it.conditions.ready is not False for it, _, _ in endpoints):
-            return []  # only pods outside the mesh are ready
-        if not (meshed and hosts and port.port):
+        if not (meshed and hosts and port.port and port.protocol == "TCP"):
             return []
-        ready = ready or [it for it in meshed if it[0].conditions.terminating]
-        (name, _), *others = Counter(it[1].service for it in ready or meshed).most_common()
-        if others and local:
-            reason = f"its pods are of several services, and only those of {name} get its calls"
-            self.problems.append(
-                Problem(_name(service), f"{reason}: give them one service account")
-            )
-        backends: dict[str, tuple[str, str, int]] = {}
-        for it, member, target in (it for it in ready if it[1].service == name):
-            at = SIDECAR_PORT if target in member.public else target
-            backends.setdefault(member.proxy_id, (member.proxy_id, it.addresses[0], at))
-        is_declared = all(target == member.port for _, member, target in ready or meshed)
-        is_sticky = spec.session_affinity == "ClientIP"
-        listed = tuple(sorted(backends.values()))
-        return [Front(name, hosts, port.port, listed, is_declared, is_sticky)]
+        if not ready and any(_is_ready(it) for it, _ in endpoints):
+            return []  # only pods outside the mesh are ready
+        ready = ready or [it for it in meshed if it.endpoint.conditions.terminating]
+        (name, _), *others = Counter(it.pod.service for it in ready or meshed).most_common()
+        if others and any(it.pod.proxy_id in self._local for it in meshed):
+            reason = f"only the pods of {name} get its calls: give all its pods one service account"
+            self.problems.append(Problem(_name(service), reason))
+        backends = {  # a pod with two addresses keeps the first
+            it.pod.proxy_id: (it.endpoint.addresses[0], SIDECAR_PORT if it.is_public else it.port)
+            for it in reversed(ready)
+            if it.pod.service == name
+        }
+        listed = tuple((id_, *at) for id_, at in sorted(backends.items()))
+        is_declared = all(it.is_declared for it in ready or meshed)
+        return [
+            Front(name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP")
+        ]
+
+    def _report_closed(self, service: Service, protocol: str, meshed: list[_Backend]) -> None:
+        """Report the ports of this node's pods that the Service needs, but that are closed."""
+        if protocol == "tcp" and service.spec.type == "ClusterIP":
+            return
+        for it in meshed:
+            own = self._local.get(it.pod.proxy_id)
+            if own and (it.port, protocol) not in own.public:
+                port = it.port if protocol == "tcp" else f"{it.port}/{protocol}"
+                closed = "callers outside the mesh" if protocol == "tcp" else "all callers"
+                reason = (
+                    f"its pods' port {port} is closed to {closed}: to open it, add it to {PUBLIC}"
+                )
+                self.problems.append(Problem(_name(service), reason))
+
+
+def _is_ready(endpoint: Endpoint) -> bool:
+    return endpoint.conditions.ready is not False
 
 
 def _name(it: Pod | Service) -> str:
