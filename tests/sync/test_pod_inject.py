@@ -106,9 +106,26 @@ def test_probes_lead_to_the_sidecar_which_knows_the_originals():
 def test_the_service_account_names_the_service(annotations, spec, name, account):
     added, spec, settings = injected(workload(pod(annotations, **spec), namespace="team"))
     assert (settings.name, spec["serviceAccountName"]) == (name, account)
+    assert spec.get("serviceAccount") == (account if added else None)
     assert [(it["metadata"]["name"], it["metadata"]["namespace"]) for it in added] == (
         [] if name == account else [(account, "team")]
     )
+
+
+@pytest.mark.parametrize("limits", [{}, {"memory": "1Gi"}, {"cpu": 2, "memory": "1Gi"}])
+def test_the_added_containers_have_the_kinds_of_limits_that_a_quota_may_require(limits):
+    _, spec, _ = injected(workload(pod(container={"resources": {"limits": limits}})))
+    assert [set(it["resources"].get("limits", ())) for it in spec["initContainers"]] == [
+        {*limits}
+    ] * 2
+
+
+@pytest.mark.parametrize(("ports", "count"), [([80], 0), ([80, 81], 1)])
+def test_a_protocol_without_a_declared_port_gets_a_note(ports, count):
+    container = {"ports": [{"containerPort": it} for it in ports]}
+    injection = Injection("image")
+    injection.run(yaml.safe_dump(workload(pod(container=container, serviceAccountName="web"))))
+    assert len(injection.notes) == count
 
 
 def test_the_annotations_may_be_the_workloads():

@@ -68,6 +68,8 @@ def run_process(
                 pass
             stopping.set()
             await asyncio.wait([serving], timeout=leave_timeout)
+            if serving.cancel():  # it is still starting, and may have to log out
+                await asyncio.wait([serving], timeout=leave_timeout)
             os._exit(0)  # the worker ends with the container
 
     asyncio.run(serve())

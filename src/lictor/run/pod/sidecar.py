@@ -31,7 +31,7 @@ from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER
 
 from .probes import Probes
 
-LEAVE_TIMEOUT: Final = 3.0
+LEAVE_TIMEOUT: Final = 8.0
 """Seconds to deregister and to log out."""
 
 

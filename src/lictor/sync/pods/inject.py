@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any, Final
 
 import msgspec
@@ -73,25 +74,18 @@ class Injection:
             raise Unusable(f"it has the annotation {min(own)}, but not {MESH}")
         spec = pod["spec"]
         account = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"
-        name = own.get("lictor.service") or metadata.get("name") or metadata["generateName"]
-        name = name.rstrip("-")
-        if account not in {"default", name + ACCOUNT_SUFFIX}:
-            if own.get("lictor.service", account) != account:
-                raise Unusable(f"its service account {account} names it: remove lictor.service")
-            name = account
-        if not re.fullmatch(names.NAME, name):
-            raise Unusable(
-                f"the name {name!r} may have only lower-case letters, digits and dashes:"
-                " choose another with lictor.service, or another service account"
+        name = _service_name(metadata, own, account)
+        settings = _inject(pod, own, name, self._image)
+        if settings.is_undeclared and settings.protocol != "tcp":
+            self.notes.append(
+                f"{name} has several ports or none, so all are plain TCP. For routes and HTTP"
+                f" intentions, name its {settings.protocol} port in the annotation lictor.port."
             )
-        if names.SEPARATOR in (metadata.get("namespace") or ""):
-            raise Unusable("a namespace with two dashes in a row cannot be in the mesh")
-        _inject(pod, own, name, self._image)
         self.count += 1
         if account != "default":
             return []
-        spec.pop("serviceAccount", None)
-        spec["serviceAccountName"] = name + ACCOUNT_SUFFIX
+        # Kubernetes would fill in the older field itself, and `apply` would then never remove it
+        spec["serviceAccountName"] = spec["serviceAccount"] = name + ACCOUNT_SUFFIX
         return self._account(name, metadata.get("namespace") or "")
 
     def _account(self, name: str, namespace: str) -> list[Object]:
@@ -109,6 +103,24 @@ class Injection:
             "annotations": {"consul.hashicorp.com/service-name": str(name)},
         }
         return [{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}]
+
+
+def _service_name(metadata: Object, own: dict[str, str], account: str) -> str:
+    """The name of the workload's service, without its namespace."""
+    name = own.get("lictor.service") or metadata.get("name") or metadata["generateName"]
+    name = name.rstrip("-")
+    if account not in {"default", name + ACCOUNT_SUFFIX}:
+        if own.get("lictor.service", account) != account:
+            raise Unusable(f"its service account {account} names it: remove lictor.service")
+        name = account
+    if not re.fullmatch(names.NAME, name):
+        raise Unusable(
+            f"the name {name!r} may have only lower-case letters, digits and dashes:"
+            " choose another with lictor.service, or another service account"
+        )
+    if names.SEPARATOR in (metadata.get("namespace") or ""):
+        raise Unusable("a namespace with two dashes in a row cannot be in the mesh")
+    return str(name)
 
 
 def _title(document: Any) -> str:
@@ -134,7 +146,7 @@ def _annotations(document: Object) -> Iterator[tuple[str, str]]:
             raise Unusable(f"its annotation {key!r} is not {MESH}")
 
 
-def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> None:
+def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> Settings:
     spec = pod["spec"]
     for key in ("hostNetwork", "hostPID", "shareProcessNamespace"):
         if str(spec.get(key)).lower() in {"true", "yes", "on", "y"}:
@@ -152,7 +164,12 @@ def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> None:
     encoded = msgspec.json.encode(settings, enc_hook=str, order="sorted")
     text = encoded.decode().replace("$", "\\u0024")  # Kubernetes would replace $(NAME)
     volumes = _volumes()
-    spec["initContainers"] = [*_containers(image, text, settings), *first.values()]
+    added = _containers(image, text, settings)
+    for each in added:
+        each["resources"] = deepcopy((former or {}).get("resources")) or _resources(
+            spec["containers"]
+        )
+    spec["initContainers"] = [*added, *first.values()]
     others = [it for it in spec.get("volumes") or () if it["name"] not in volumes]
     for each in (*first.values(), *spec["containers"]):
         if taken := volumes.keys() & {it["name"] for it in each.get("volumeMounts") or ()}:
@@ -160,6 +177,17 @@ def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> None:
     spec["volumes"] = others + [{"name": key} | it for key, (_, it) in volumes.items()]
     metadata = pod["metadata"] = pod.get("metadata") or {}
     metadata["labels"] = (metadata.get("labels") or {}) | {names.LABEL: "true"}
+    return settings
+
+
+def _resources(containers: list[Object]) -> Object:
+    """A limit only where all ``containers`` have one, since a ResourceQuota then may require it."""
+    limits = {
+        key: limit
+        for key, limit in (("cpu", "1"), ("memory", "512Mi"))
+        if all(key in ((it.get("resources") or {}).get("limits") or ()) for it in containers)
+    }
+    return {"requests": {"cpu": "10m", "memory": "48Mi"}} | ({"limits": limits} if limits else {})
 
 
 def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Settings:
@@ -254,7 +282,6 @@ def _containers(image: str, text: str, settings: Settings) -> list[Object]:
                 {"name": key, "valueFrom": {"fieldRef": {"fieldPath": it}}}
                 for key, it in fields.items()
             ],
-            "resources": {"requests": {"cpu": "10m", "memory": "48Mi"}},
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "securityContext": {
                 "runAsUser": user,
