@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -13,9 +14,9 @@ from containers.shell import run, works
 from containers.story import expect
 from support import programs
 
-from kube.host import LICTOR, Host
+from kube.host import LICTOR, PODS, SERVICES, Host
 from kube.images import LICTOR as IMAGE
-from kube.story import Story
+from kube.story import CHART, Story
 from kube.writer import Writer
 from lictor.client.http.settings import ConnectionSettings
 
@@ -72,6 +73,7 @@ class ChartStory(Story):
         self.log_in()
         self.writers = self.make_writers()
         host = Host(self, "db-1")
+        host.route(SERVICES)
         with host.enrolling():
             self.join(host)
             self.upgrade_under_writes()
@@ -136,9 +138,10 @@ class ChartStory(Story):
         return sorted(each["ServiceName"] for each in token["ServiceIdentities"])
 
     def join(self, host: Host) -> None:
-        with self.steps("a host without a route says so, and joins once it has one"):
-            self.until("the cause", host.log().read_text, lambda it: "unreachable" in it)
-            host.route()
+        with self.steps("a host without a route to the pods says so, and joins once it has one"):
+            cause = re.compile(r"10\.244\.\S+ .*etwork is unreachable")
+            self.until("the cause", host.log().read_text, cause.search)
+            host.route(PODS)
             host.until_ready()
             expect(self.hosts()[host.name] == "alive", "the host is a member")
 
@@ -146,6 +149,8 @@ class ChartStory(Story):
         secrets, addresses = [*map(self.secret, SECRETS)], self.addresses()
         with self.writing("helm upgrade, with the sync, which replaces the servers' pods"):
             self.upgrade("--set=sync.enabled=true")
+        lower = "helm", "upgrade", "lictor", str(CHART), "-nlictor", "--reuse-values"
+        expect(not works(*lower, "--set=servers.count=1", seconds=60), "the quorum is kept")
         expect(addresses.isdisjoint(self.addresses()), "new pods")
         with self.steps("helm upgrade, with a plain name: the secrets are still the same"):
             self.upgrade("--set=names.web=shop")
@@ -161,6 +166,15 @@ class ChartStory(Story):
             dns = self.get("service", "lictor-dns")["spec"]["clusterIP"]
             expect(address in run(*dig, f"@{dns}", seconds=30), "an answer of lictor-dns")
             self.until("the Service", lambda: self.get("service", "consul"))
+        with self.steps("a pod resolves such a Service, once CoreDNS forwards the domain"):
+            corefile = self.get("configmap", "coredns", namespace="kube-system")["data"]["Corefile"]
+            corefile += f"consul:53 {{\n    errors\n    forward . {dns}\n}}\n"
+            patch = json.dumps({"data": {"Corefile": corefile}})
+            self.kubectl("patch", "configmap/coredns", "-p", patch, namespace="kube-system")
+            self.kubectl("rollout", "restart", "deploy/coredns", namespace="kube-system")
+            lookup = "exec", "web", "--", "getent", "hosts", "consul.lictor.svc.cluster.local"
+            found = self.until("the alias", lambda: self.kubectl(*lookup, namespace="shop"))
+            expect(found.split()[0] in self.addresses(), f"a server's address: {found}")
 
     def delete_all_pods(self, host: Host) -> None:
         hosts, writer = self.hosts(), self.writers[0]

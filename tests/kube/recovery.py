@@ -7,6 +7,7 @@ import shutil
 
 from containers.story import expect
 
+from kube.host import LICTOR, Host, enrolled_host
 from kube.story import Story
 
 GUIDE, REFERENCE = "docs/guides/kubernetes.md", "docs/reference/helm.md"
@@ -17,11 +18,13 @@ class RecoveryStory(Story):
     def play(self) -> None:
         self.interrupt_the_setup()
         self.lictor("kv", "put", "kept", "yes")
-        self.manual(GUIDE, "snapshot save")
+        with enrolled_host(self, "db-1") as host:
+            self.manual(GUIDE, "snapshot save")
+        self.lictor("host", "remove", host.name)  # a rotation would wait for it
         self.lose_the_secret()
         self.rebuild_the_node()
         self.rotate()
-        self.start_anew()
+        self.start_anew(host)
 
     def interrupt_the_setup(self) -> None:
         with self.steps("the set-up, killed once it has stored the secrets"):
@@ -83,16 +86,22 @@ class RecoveryStory(Story):
             self.until_ready()
             self.check_key()
 
-    def start_anew(self) -> None:
+    def start_anew(self, host: Host) -> None:
         with self.steps("the namespace deleted"):
             self.manual(GUIDE, "helm uninstall")
             self.kubectl("delete", "namespace", "lictor")
         self.install()  # the node still has the data of the old cluster's agent
-        with self.steps("the snapshot restored in the new cluster"):
+        with self.steps("the snapshot restored in the new cluster, and its host back"):
+            agents, cluster = self.node_agents(), self.secret("lictor-agent")["cluster"]
             self.manual(REFERENCE, "snapshot restore")
             self.check_key()
-            self.until("the node's agent", self.node_agents)
+            address = self.get("service", "lictor")["spec"]["clusterIP"]
+            flags = f"-data-dir={host.name}", f"-retry-join={address}"
+            with host.running("agent", LICTOR, "agent", *flags):
+                host.until_ready()
             self.until_ready()
+            expect(self.node_agents() == agents, "the node has the same agent")
+            expect(self.secret("lictor-agent")["cluster"] == cluster, "the same cluster")
 
     def admin_log(self) -> str:
         return self.kubectl("logs", "deploy/lictor-admin")

@@ -15,7 +15,6 @@ from lictor.client.http.settings import with_environment
 from lictor.process.errors import Failure
 from lictor.process.files import saving
 from lictor.process.terminal import echo
-from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.host_api import AgentCA
 
 from .access import ensure_invitation, ensure_login, ensure_token
@@ -53,8 +52,7 @@ def run_round(wanted: Any) -> None:
             Secret(name).write({"token": token} | roots if token else {})
         agents = Secret("lictor-agent")
         files = ensure_invitation(cluster, wanted["group"], agents.files, authority.signing_key_id)
-        created = cluster.get(f"/v1/acl/token/{ANONYMOUS_ID}").value()["CreateTime"]
-        agents.write(files | {"cluster": created.encode()})
+        agents.write(files | {"cluster": management.files.get("cluster", b"")})
 
 
 def main(settings: Path) -> None:

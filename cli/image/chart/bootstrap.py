@@ -53,8 +53,12 @@ def create_secrets(secret: Secret, init_flags: Sequence[str]) -> None:
         )
     with TemporaryDirectory() as folder:
         _run("lictor", "init", folder, *init_flags)
-        token = json.loads(Path(folder, "init.json").read_bytes())["management"]["secret"]
-        files = {"token": token.encode(), "ca.pem": Path(folder, "ca.pem").read_bytes()}
+        token = json.loads(Path(folder, "init.json").read_bytes())["management"]
+        files = {
+            "token": token["secret"].encode(),
+            "ca.pem": Path(folder, "ca.pem").read_bytes(),
+            "cluster": token["accessor"].encode(),  # tells a node that its data is of another one
+        }
         secret.write({**files, ARCHIVE: _run("tar", "-czC", folder, ".")})  # I1
 
 

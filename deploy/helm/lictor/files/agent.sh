@@ -22,7 +22,7 @@ with socket.socket(socket.AF_UNIX) as it:
 trap 'exit 143' TERM
 if is_of_another_cluster; then forget; fi
 if [ ! -s $state/name ]; then
-    until [ -s /enrollment/cluster ]; do sleep 1; done
+    until [ -s /enrollment/invitation ]; do sleep 1; done
     rm -rf $state
     mkdir $state
     cat /enrollment/cluster >$state/cluster

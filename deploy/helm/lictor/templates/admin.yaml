@@ -103,7 +103,15 @@ spec:
         - name: admin
           {{- include "lictor.container" . | nindent 10 }}
           command: [dumb-init, --, python3, -m, lictor.cli.image.chart, /chart/setup.json]
-          env: {{- include "lictor.client" (list . "/run/lictor") | nindent 12 }}
+          env:
+            {{- include "lictor.client" (list . "/run/lictor") | nindent 12 }}
+            # Without a leader no server is ready, so the doctor needs their own names.
+            - name: LICTOR_SERVER_ADDRS
+              value: >-
+                https://lictor.{{ .Release.Namespace }}.svc:8501
+                {{- range until (int .Values.servers.count) }}
+                https://lictor-server-{{ . }}.lictor-server.{{ $.Release.Namespace }}.svc:8501
+                {{- end }}
           readinessProbe:
             exec: {command: [test, -e, /run/lictor/ready]}
             periodSeconds: 3

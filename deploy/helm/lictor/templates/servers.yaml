@@ -1,3 +1,7 @@
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace "lictor-server" | dig "status" "readyReplicas" 0 }}
+{{- if gt (int $ready) (int .Values.servers.count) }}
+{{- fail "a lower servers.count could cost the quorum: first run `lictor host remove` for the servers with the highest numbers" }}
+{{- end }}
 {{- $config := dict "default_intention_policy" .Values.defaultIntention }}
 {{- if .Values.sync.enabled }}
 {{- $_ := set $config "addresses" (dict "dns" "0.0.0.0") }}
