@@ -45,7 +45,7 @@ def on_node(name: str, directory: Path, steps: Steps, *, by_hand: bool) -> None:
 def main() -> int:
     """Build the images, and start a node for each story."""
     parser = argparse.ArgumentParser(prog="kube", description=__doc__)
-    parser.add_argument("--only", choices=STORIES, help="one story")
+    parser.add_argument("--only", choices=STORIES, nargs="+", help="these stories")
     parser.add_argument("--by-hand", action="store_true", help="only install the chart, and wait")
     parser.add_argument("--keep", type=Path, help="a folder that keeps the images between runs")
     parser.add_argument(
@@ -53,7 +53,7 @@ def main() -> int:
     )
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
     arguments, steps = parser.parse_args(), Steps()
-    names = [arguments.only] if arguments.only else [*STORIES][: 1 if arguments.by_hand else None]
+    names = arguments.only or [*STORIES][: 1 if arguments.by_hand else None]
     try:
         if arguments.within:
             on_node(names[0], arguments.within, steps, by_hand=arguments.by_hand)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 import re
 from base64 import b64decode
 from collections.abc import Iterator
@@ -71,7 +72,7 @@ class ChartStory(Story):
         self.check_installation()
         self.check_confinement()
         self.log_in()
-        self.writers = self.make_writers()
+        self.writers, self.failures = self.make_writers(), []
         host = Host(self, "db-1")
         host.route(SERVICES)
         with host.enrolling():
@@ -83,6 +84,7 @@ class ChartStory(Story):
                 self.kubectl("rollout", "status", "statefulset/lictor-server")
             self.delete_all_pods(host)
         self.lose_a_volume()
+        expect(not self.failures, f"no failed write: {self.failures}")
 
     def check_installation(self) -> None:
         with self.steps("three voters, the node's agent, the UI, and no finding of the doctor"):
@@ -160,7 +162,15 @@ class ChartStory(Story):
     def check_sync(self, host: Host) -> None:
         with self.steps("the host resolves a Service, and the catalog's services have Services"):
             address = self.get("pod", "web", namespace="shop")["status"]["podIP"]
-            dig = str(programs.find("dig")), "+short", "web-shop.service.consul"
+            program = str(programs.find("dig"))
+            libraries = programs.environment(program).get("LD_LIBRARY_PATH", "")
+            dig = (
+                "env",
+                f"LD_LIBRARY_PATH={libraries}",
+                program,
+                "+short",
+                "web-shop.service.consul",
+            )
             local = "@127.0.0.1", "-p8600"
             self.until("the name", lambda: host.run(*dig, *local), lambda it: address in it)
             dns = self.get("service", "lictor-dns")["spec"]["clusterIP"]
@@ -181,7 +191,6 @@ class ChartStory(Story):
         with self.steps("all pods deleted, until all are ready"), writer.running():
             self.kubectl("delete", "pods", "--all", "--wait=false")
             self.until_ready(7)
-        writer.failures.clear()
         with self.steps("the host has found the servers, and every agent is the same"):
             host.until_ready()
             self.until("the hosts", self.hosts, lambda it: it == hosts)
@@ -216,8 +225,11 @@ class ChartStory(Story):
                 stack.enter_context(writer.running())
             yield
         for writer in self.writers:
-            expect(not writer.failures, f"no failed write: {writer.failures}")
-            self.steps.note(f"the slowest write at the {writer.prefix}: {writer.slowest:.2f} s")
+            self.failures += [
+                f"{it}, at a load of {os.getloadavg()[0]:.0f}" for it in writer.failures
+            ]
+            figures = f"{len(writer.failures)} failed, the slowest took {writer.slowest:.2f} s"
+            self.steps.note(f"writes at the {writer.prefix}: {figures}")
         self.check_keys()
 
     def check_keys(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import count
 from threading import Event, Thread
 
 from lictor.client.errors import AgentError
@@ -22,18 +23,19 @@ class Writer:
     def __init__(self, prefix: str, settings: ConnectionSettings) -> None:
         self.prefix = prefix
         self._settings = settings
+        self._numbers = count()
         self.acknowledged: list[str] = []
         self.failures: list[str] = []
         self.slowest = 0.0
-        """Seconds of the slowest acknowledged write of the latest run."""
+        """Seconds of the slowest acknowledged write. A new run resets it, and the failures."""
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        stop, self.slowest = Event(), 0.0
+        stop, self.slowest, self.failures = Event(), 0.0, []
 
         def write_until_stopped() -> None:
             while not stop.wait(INTERVAL):
-                self._write(f"{self.prefix}/{len(self.acknowledged) + len(self.failures):06}")
+                self._write(f"{self.prefix}/{next(self._numbers):06}")
 
         thread = Thread(target=write_until_stopped)
         thread.start()

@@ -12,7 +12,7 @@ servers:
   storage: 10Gi
   storageClass: ""
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 250m, memory: 256Mi}
   # More settings, as in an agent's JSON file. Keep secrets out of them.
   config: {}
 
