@@ -153,6 +153,7 @@ class MeshStory(Story):
         self.replace()
         self.call_host()
         self.keep_identities()
+        self.rename_and_leave()
 
     def compare(self) -> None:
         """The same manifests run without the mesh and with it."""
@@ -279,6 +280,26 @@ class MeshStory(Story):
             )
         with self.steps("the doctor names the pod that did not pass through inject"):
             wait_for("a finding", lambda: "plain/client" in self.doctor(), seconds=30)
+
+    def rename_and_leave(self) -> None:
+        """Running pods follow a new name, and no call fails while a workload leaves the mesh."""
+        call = [Call("nginx", 80, "http")]
+        with self.steps("running pods take the name that the chart gives them"):
+            self.upgrade("--set=names.nginx=shop")
+            self.until("the name", lambda: "nginx" in self.lictor("catalog", "services").split())
+            self.until("calls", lambda: isinstance(self.shop.ask("client", call)[0], dict))
+        (api,) = (it for it in MANIFESTS.read_text().split("---\n") if "replicas: 2" in it)
+        with (
+            self.steps("a Deployment leaves the mesh"),
+            self.shop.calling("client", call) as results,
+        ):
+            plain = api.replace(", annotations: {lictor.mesh: http}", "")
+            self.shop.kubectl("apply", "--filename=-", stdin=plain)
+            self.shop.kubectl("rollout", "status", "deployment/api")
+            time.sleep(8)  # the last of the former pods ends
+        expect(all(isinstance(it, dict) for _, it in results), f"no failed call: {results}")
+        account = self.get("deployment", "api", namespace="shop")["spec"]["template"]["spec"]
+        expect("serviceAccountName" not in account, "the account default")
 
     def doctor(self) -> str:
         """The doctor's report, whatever its exit code."""

@@ -128,6 +128,13 @@ def test_a_protocol_without_a_declared_port_gets_a_note(ports, count):
     assert len(injection.notes) == count
 
 
+def test_workloads_that_share_an_account_get_a_note():
+    both = [workload(pod(serviceAccountName="shop"), name=it) for it in ("front", "back")]
+    (injection := Injection("image")).run(yaml.safe_dump_all(both))
+    (note,) = injection.notes
+    assert {"front", "back"} <= {*note.split()}
+
+
 def test_the_annotations_may_be_the_workloads():
     own = workload({"spec": pod()["spec"]}, annotations={"lictor.mesh": "tcp", "lictor.public": 80})
     assert injected(own)[2].public == ((80, "tcp"),)

@@ -7,13 +7,14 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.run.container.instance import neighbors_of
 from lictor.sync.docker.sidecar_settings import PodSettings, Settings
 from lictor.sync.objects import EndpointSlice, Pod, Service
-from lictor.sync.pods.table import Plan
+from lictor.sync.pods.table import LINGER, LingeringFronts, Plan
 
 
 def pod(number, name="web", namespace="shop", *, phase="Running", args=None, **settings):
     own = Settings(container="", name=name, pod=PodSettings((80, 81)), **({"port": 80} | settings))
     sidecar = {"name": "lictor-sidecar", "args": args or [msgspec.json.encode(own).decode()]}
     metadata = {"uid": str(number), "name": f"pod-{number}", "namespace": namespace}
+    metadata["labels"] = {"app": "web", "number": str(number)}
     found = {
         "metadata": metadata | {"annotations": {"lictor.mesh": "tcp"}},
         "spec": {"nodeName": "here", "initContainers": [sidecar]},
@@ -64,7 +65,28 @@ def test_a_service_leads_to_the_pods_that_kubernetes_chose(
     ready, unready, target, caller, expected
 ):
     pods = [pod(1), pod(2), pod(3, public=((80, "tcp"), (81, "tcp")))]
-    assert dialed(plan(pods, ready, unready, target=target), caller) == expected
+    found = plan(pods, ready, unready, target=target, selector={"app": "web"})
+    assert dialed(found, caller) == expected
+
+
+@pytest.mark.parametrize(
+    ("selector", "second", "has_routes"),
+    [
+        ({"app": "web"}, {}, True),
+        ({"number": "1"}, {}, False),
+        ({"number": "1"}, {"port": 0}, True),
+        ({}, {}, False),
+    ],
+)
+def test_routes_apply_only_to_a_service_that_selects_every_instance(selector, second, has_routes):
+    (front,) = plan([pod(1), pod(2, **second)], [1], selector=selector).table.fronts
+    assert front.is_declared == has_routes
+
+
+def test_the_last_pod_in_the_mesh_gets_calls_until_the_nodes_proxy_has_dropped_it():
+    before, after = plan([pod(1)], [1]).table, plan([pod(1)], [7], [1]).table
+    fronts, steps = LingeringFronts(), [(before, 0), (after, 9), (after, 10), (after, 9 + LINGER)]
+    assert [fronts.applied(it, now=at) for it, at in steps] == [before, before, before, after]
 
 
 def test_session_affinity_gives_each_caller_one_pod():

@@ -61,6 +61,7 @@ class ServiceSpec(Object, frozen=True):
     external_name: str = ""
     publish_not_ready_addresses: bool = False
     cluster_ips: tuple[str, ...] = field(name="clusterIPs", default=())
+    selector: dict[str, str] = {}
     session_affinity: str = ""
     internal_traffic_policy: str = ""
 

@@ -118,7 +118,7 @@ class Sidecar:
 
             start(resolver.serve(self._sockets.dns, (self._sockets.name_server, 53)))
             await Deadline(clock, 0).wait(register)
-            start(self._follow_table())
+            start(self._follow_table(stopping))
             if self._settings.port:
                 start(self.instance.keep_healthy())
             if self._sockets.dropped is not None:
@@ -132,18 +132,20 @@ class Sidecar:
     def _snapshot(self) -> Snapshot | None:
         return self._builtin.feed.snapshot if self._builtin else None
 
-    async def _follow_table(self) -> None:
-        file, known = FollowedFiles([TABLE], read_table), None
+    async def _follow_table(self, stopping: asyncio.Event) -> None:
+        file, known, own = FollowedFiles([TABLE], read_table), None, self._settings
         while True:
             if (table := file.current()) is not known:
-                known, neighbors = table, neighbors_of(self._settings, table)
-                failure = table.failures.get(self._settings.container, "The container is gone.")
+                known, neighbors = table, neighbors_of(own, table)
+                failure = table.failures.get(own.container, "The container is gone.")
                 self.instance.set_failure(failure)
+                if table.names.get(own.container, own.name) != own.name:
+                    stopping.set()  # the kubelet starts a sidecar with the pod's new name
                 if self._builtin is not None:
                     self._builtin.feed.set_neighbors(neighbors)
                 else:
                     await self.instance.register_neighbors(neighbors)
-            for host in gone_hosts(self._settings, table, self._snapshot()):
+            for host in gone_hosts(own, table, self._snapshot()):
                 refuse_calls(host)  # the proxy would accept them, and so pass a TCP check
             await self._clock.sleep(POLL_INTERVAL)
 

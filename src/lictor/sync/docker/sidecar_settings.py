@@ -139,7 +139,7 @@ class Front(Struct, frozen=True):
     backends: tuple[tuple[str, str, int], ...]
     """The proxy ID of each ready pod, and the address and port that take mutual TLS."""
     is_declared: bool
-    """Whether it leads to the declared port."""
+    """Whether the front leads to the declared port, and to all pods of ``service``."""
     is_sticky: bool
 
 

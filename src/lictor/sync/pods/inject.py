@@ -33,7 +33,8 @@ class Injection:
 
     def __init__(self, image: str) -> None:
         self._image = image
-        self._accounts: set[tuple[str, str]] = set()
+        self._services: dict[tuple[str, str], str] = {}
+        """The latest workload of each service, by the service's name and namespace."""
         self.notes: list[str] = []
         self.count = 0
         """The workloads that have a sidecar now."""
@@ -82,17 +83,22 @@ class Injection:
                 f" intentions, name its {settings.protocol} port in the annotation lictor.port."
             )
         self.count += 1
+        service = name, metadata.get("namespace") or ""
+        if service in self._services:
+            self.notes.append(
+                f"{self._services[service]} and {_title(workload)} have one service account, so both"
+                f" are the service {name}, and intentions cannot tell them apart."
+            )
+        is_first = service not in self._services
+        self._services[service] = _title(workload)
         if account != "default":
             return []
         # Kubernetes would fill in the older field itself, and `apply` would then never remove it
         spec["serviceAccountName"] = spec["serviceAccount"] = name + ACCOUNT_SUFFIX
-        return self._account(name, metadata.get("namespace") or "")
+        return [self._account(*service)] if is_first else []
 
-    def _account(self, name: str, namespace: str) -> list[Object]:
-        """Its own name has a suffix, so that it replaces no account that exists."""
-        if (name, namespace) in self._accounts:
-            return []
-        self._accounts.add((name, namespace))
+    def _account(self, name: str, namespace: str) -> Object:
+        """A service account whose name has a suffix, so that it replaces none that exists."""
         self.notes.append(
             f"{name} gets the service account {name}{ACCOUNT_SUFFIX}, without the rights and the"
             " image pull secrets of the account default."
@@ -102,12 +108,14 @@ class Injection:
             **({"namespace": namespace} if namespace else {}),
             "annotations": {"consul.hashicorp.com/service-name": str(name)},
         }
-        return [{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}]
+        return {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}
 
 
 def _service_name(metadata: Object, own: dict[str, str], account: str) -> str:
     """The name of the workload's service, without its namespace."""
-    name = own.get("lictor.service") or metadata.get("name") or metadata["generateName"]
+    if names.LABEL in (metadata.get("labels") or ()):  # a pod that was exported from its cluster
+        return account.removesuffix(ACCOUNT_SUFFIX)
+    name = own.get("lictor.service") or metadata.get("name") or metadata.get("generateName", "")
     name = name.rstrip("-")
     if account not in {"default", name + ACCOUNT_SUFFIX}:
         if own.get("lictor.service", account) != account:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +31,9 @@ from lictor.sync.objects import SERVICE_LABEL, Endpoint, EndpointSlice, Pod, Por
 
 from .names import NAME, SEPARATOR, SIDECAR
 
+LINGER: Final = 1.8
+"""Seconds. kube-proxy applies changes once a second, and a deleted pod serves for three more."""
+
 
 class _Backend(NamedTuple):
     """A pod of the mesh behind a Service, and the pod's port to which that Service leads."""
@@ -46,6 +49,24 @@ class _Backend(NamedTuple):
     @property
     def is_public(self) -> bool:
         return self.port in self.pod.public
+
+
+class LingeringFronts:
+    """Keeps a front after its last pod has left the mesh, while the node's proxy still picks it."""
+
+    def __init__(self) -> None:
+        self._current: dict[object, Front] = {}
+        self.gone: dict[object, tuple[float, Front]] = {}
+        """Each front that lingers, with the time of its end."""
+
+    def applied(self, table: Table, *, now: float) -> Table:
+        """``table`` with the fronts that it has lost within :data:`LINGER` seconds."""
+        before, self._current = self._current, {(it.hosts, it.port): it for it in table.fronts}
+        gone = self.gone | {key: (now + LINGER, it) for key, it in before.items()}
+        self.gone = {
+            key: it for key, it in gone.items() if now < it[0] and key not in self._current
+        }
+        return replace(table, fronts=(*table.fronts, *(it for _, it in self.gone.values())))
 
 
 class Plan:
@@ -64,6 +85,8 @@ class Plan:
         self._by_host: dict[str, Member] = {}
         self._local: dict[str, Settings] = {}
         """The settings of this node's pods, by proxy ID."""
+        self._instances: dict[str, list[Pod]] = defaultdict(list)
+        """The pods that are in the catalog, by service."""
         self.problems: list[Problem] = []
         members, failures, names = {}, {}, {}
         # an address belongs to the newest pod that has it
@@ -76,6 +99,7 @@ class Plan:
             found = mesh_labels.member(own, own.pod.exposed, addresses)
             self._by_host |= {host: found for _, host in addresses}
             members[own.container] = replace(found, port=0)  # the pod's own rules know that port
+            self._instances[own.name] += [pod] if own.port else []
             if pod.spec.node_name == node:
                 names[own.container], failures[own.container] = own.name, _failure(pod)
                 self._local[found.proxy_id] = own
@@ -161,7 +185,11 @@ class Plan:
             if it.pod.service == name
         }
         listed = tuple((id_, *at) for id_, at in sorted(backends.items()))
-        is_declared = all(it.is_declared for it in ready or meshed)
+        # routes choose among all instances, so they could lead away from the Service's pods
+        selects_all = bool(spec.selector) and all(
+            spec.selector.items() <= it.metadata.labels.items() for it in self._instances[name]
+        )
+        is_declared = selects_all and all(it.is_declared for it in ready or meshed)
         return [
             Front(name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP")
         ]
@@ -172,7 +200,7 @@ class Plan:
             return
         for it in meshed:
             own = self._local.get(it.pod.proxy_id)
-            if own and (it.port, protocol) not in own.public:
+            if own and (it.port, protocol) not in own.public and it.port not in own.closed:
                 port = it.port if protocol == "tcp" else f"{it.port}/{protocol}"
                 closed = "callers outside the mesh" if protocol == "tcp" else "all callers"
                 reason = (
