@@ -66,6 +66,10 @@ ABSTENTION = 2.5
 It may be a clone that lacks entries which its original has acknowledged. So the others get time to
 elect a leader without it.
 """
+ENDING_TIME = 15.0
+"""Seconds for which the former process of a sole voter that has moved may still answer."""
+ENDED_AFTER = 3
+"""Unanswered probes in a row after which a former process that has answered counts as ended."""
 ELECTION_MESSAGES = (PreVote, PreVoteReply, RequestVote, RequestVoteReply)
 
 
@@ -108,6 +112,8 @@ class Node:
         """A snapshot of the state machine before the first entry."""
         self._expected_cluster = 0
         """The cluster ID of the first leader that reached this member while it had no state."""
+        self.moved_from = ""
+        """The address that a sole voter had before this start, if that was another one."""
         self._leader_state.listen(self._confirm_freshness)
 
     @cached_property
@@ -156,19 +162,30 @@ class Node:
 
     async def _refuse_clone(self, recovered: Recovered) -> None:
         """A sole voter has no peer that could refuse its clone, so it asks its former address."""
-        own, transport = recovered.node_id, self._transport
-        configuration = last_configuration(recovered)
+        own, configuration = recovered.node_id, last_configuration(recovered)
         former = configuration.address(own)
         if not former or former == self._config.address or not configuration.is_alone(own):
             return
-        if isinstance(transport, LocatingTransport) and await transport.answers_elsewhere(
-            own, former
-        ):
-            await self._thread.run(self._storage.close)
-            raise OriginalIsRunning(
-                f"this data directory is a copy: the cluster's only server still runs at {former}; "
-                "stop that server first, or empty this data directory"
-            )
+        self.moved_from = former
+        if not await self._answers_elsewhere(own, former):
+            return
+        log.warning("the only server still answers at its former address", address=former)
+        deadline, misses = self._clock.now() + ENDING_TIME, 0
+        while misses < ENDED_AFTER:
+            await self._clock.sleep(1.0)
+            misses = 0 if await self._answers_elsewhere(own, former) else misses + 1
+            if not misses and self._clock.now() >= deadline:
+                await self._thread.run(self._storage.close)
+                raise OriginalIsRunning(
+                    "this data directory is a copy: the cluster's only server still runs at "
+                    f"{former}; stop that server first, or empty this data directory"
+                )
+
+    async def _answers_elsewhere(self, member: int, address: str) -> bool:
+        transport = self._transport
+        return isinstance(transport, LocatingTransport) and await transport.answers_elsewhere(
+            member, address
+        )
 
     async def _drive(self, recovered: Recovered) -> Driver:
         config, storage, rng, thread = self._config, self._storage, self._runtime.rng, self._thread
@@ -511,6 +528,10 @@ class Node:
             self._transport.locate(member, address)
         elif self.address_of(member) is None:
             self.introduce(member, address)
+
+    async def also_runs_at(self, address: str) -> bool:
+        """Whether another process answers as this member at ``address``."""
+        return await self._answers_elsewhere(self.node_id, address)
 
     @property
     def address_dispute(self) -> AddressDispute | None:

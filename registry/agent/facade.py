@@ -169,6 +169,7 @@ class AgentFacade(Agent):
         self.cluster: Cluster | None = None
         """Set by the startup code once gossip is running."""
         self.sync.may_be_clone = lambda: self.cluster is not None and self.cluster.pool.may_be_clone
+        self.address_conflict: Callable[[], str] = lambda: ""
         self.has_lost_address: Callable[[], bool] = lambda: False
         """Set by the startup code: whether no interface has the agent's address any more."""
         self._has_leader = False
@@ -252,7 +253,7 @@ class AgentFacade(Agent):
             return "gossip is not running"
         if self.has_lost_address():
             return "its host has lost its address"
-        if (reason := self.cluster.unready()) or self._config.server:
+        if (reason := self.address_conflict() or self.cluster.unready()) or self._config.server:
             return reason
         return "" if self._has_leader else "it reaches no server that has a leader"
 

@@ -117,6 +117,8 @@ class RunningAgent:
         self.credentials = CredentialKeeper(self, runtime, membership)
         port.gate.on_refused = self.credentials.refresh_soon
         self.copy = CopyDetector(self, runtime, lambda: self.credentials.held)
+        if role is not None:
+            host.address_conflict = lambda: role.former_address.conflict
         self._leaving: asyncio.Task[None] | None = None
         self._watches: Watches | None = None
         self._never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -395,6 +397,7 @@ class RunningAgent:
         if self._watches is not None:
             self._watches.end()
         if self.role is not None:
+            await self.role.former_address.close()
             await self.role.server.hand_over()  # while requests are still served
         if self.auto_encrypt is not None:
             await self.auto_encrypt.close()

@@ -14,6 +14,7 @@ import re2  # noqa: F401 - applying a log entry must not depend on a later impor
 
 from lictor import phrases
 from lictor.raft.config import RaftConfig
+from lictor.raft.errors import OriginalIsRunning
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.memory import MemoryStorage
 from lictor.raft.storage.sqlite import SqliteStorage
@@ -41,6 +42,8 @@ from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Runtime
 
 from .assemble_server import assemble_server
+from .hosts.copies import copy_refusal, record_copy
+from .hosts.former_address import FormerAddress
 from .rpc_port import RPC, RPCPort
 
 DRAIN_STEP: Final = 0.1
@@ -86,6 +89,7 @@ class ServerRole:
         self._membership: tuple[ServerCluster, Pool] | None = None
         self.awaits_import = False
         """Whether it has started without the data of ``import_snapshot``."""
+        self.former_address = FormerAddress(config, runtime)
         self.server, self._transport = assemble_server(
             config,
             runtime,
@@ -114,7 +118,12 @@ class ServerRole:
                 node_id=self._node_id,
                 address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
             )
-        await self.server.start()
+        try:
+            await self.server.start()
+        except OriginalIsRunning as error:
+            await record_copy(config, self._runtime, self.server.raft.moved_from)
+            raise OriginalIsRunning(copy_refusal(config, self._runtime) or str(error)) from error
+        await self.former_address.start(self.server.raft)
         records = ServerHostRecords(self.server, self._runtime.clock, config.datacenter)
         self._port.gate.records = records
         self.awaits_import = (

@@ -8,8 +8,11 @@ import pytest
 from structlog.testing import capture_logs
 from support.simulated_cluster import simulated
 
+from lictor.daemon.hosts.copies import FILE
+from lictor.daemon.hosts.former_address import CHECK_INTERVAL
 from lictor.daemon.supervision.start_errors import is_permanent
 from lictor.raft.errors import StorageError
+from lictor.registry.errors import InvalidConfig
 from lictor.registry.server.readiness import MAY_BE_COPY, REFUSES_MOVE
 
 
@@ -115,7 +118,7 @@ async def test_a_move_beside_a_silent_majority_waits_for_the_operator(
 
 
 @simulated(1)
-async def test_a_clone_of_the_only_server_does_not_start_beside_it(cluster, world):
+async def test_a_clone_of_the_only_server_stays_out_until_an_operator_decides(cluster, world):
     await cluster.until_ready()
     with pytest.raises(StorageError, match=world.host("s0").address) as refusal:
         await cluster.clone("s0", "copy")
@@ -125,5 +128,48 @@ async def test_a_clone_of_the_only_server_does_not_start_beside_it(cluster, worl
     world.vanish("s0")
     cluster.agents.pop("s0")
     world.crash("copy")
+    with pytest.raises(InvalidConfig, match=FILE):
+        await cluster.start("copy", node_name="s0")
+    world.host("copy").disk.remove(Path("/data", FILE))
     await cluster.start("copy", node_name="s0")
     await cluster.until_ready(within=5.0)
+
+
+@simulated(1)
+async def test_the_only_server_waits_for_its_former_process_to_end(cluster, world):
+    await cluster.until_ready()
+    starting = asyncio.create_task(cluster.clone("s0", "moved"))
+    await asyncio.sleep(8.0)
+    assert not starting.done()
+    await cluster.stop("s0")
+    await starting
+    await cluster.stop("moved")
+    await cluster.start("moved", node_name="s0")
+    await cluster.until_ready(within=5.0)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated(1)
+async def test_the_only_server_is_not_ready_while_it_also_runs_at_its_former_address(
+    cluster, world, restarts
+):
+    await cluster.until_ready()
+    await cluster.stop("s0")
+    await cluster.clone("s0", "copy")
+    await cluster.until_ready()
+    assert await cluster.writes("copy")
+    await asyncio.sleep(600.0)
+    await cluster.start("s0")
+    if restarts:
+        await cluster.stop("copy")
+        await cluster.start("copy", node_name="s0")
+    await asyncio.sleep(CHECK_INTERVAL + 2)
+    with capture_logs() as lines:  # the doctor shows the reason of an error that repeats
+        await asyncio.sleep(CHECK_INTERVAL + 2)
+    errors = [line.get("reason", "") for line in lines if line["log_level"] == "error"]
+    assert any(world.host("s0").address in it for it in errors)
+    assert not await cluster.is_ready("copy")
+
+    await cluster.stop("s0")
+    await cluster.until_ready(within=CHECK_INTERVAL + 2)
+    assert await cluster.get("copy", "/v1/kv/k?raw&consistent") == 1

@@ -1,6 +1,7 @@
 """A copy of a running host stays out; a host that has moved comes back."""
 
 import asyncio
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from support.simulated_cluster import simulated
 
 from lictor.daemon.assemble import run_refused_copy
 from lictor.daemon.hosts.copies import FILE, MIN_PATIENCE, REPORT_INTERVAL
+from lictor.raft.errors import StorageError
 from lictor.registry.cluster.host_records import MOVE_GRACE
 from lictor.registry.errors import InvalidConfig
 
@@ -104,3 +106,27 @@ async def test_a_lasting_refusal_marks_a_copy_that_cannot_reach_the_original(
     cluster.crash("copy", "db")
     with pytest.raises(InvalidConfig, match=FILE):
         await start_copy(cluster)
+
+
+@simulated()
+async def test_a_copy_of_the_only_managed_server_is_marked_or_reported(cluster, world, tmp_path):
+    site = await Managed(cluster, tmp_path).form(1)
+    await site.until_confirmed()
+    machine = world.host("copy")
+    start = partial(cluster.start, "copy", **cluster._own_settings["s0"] | {"node_name": "s0"})
+    machine.disk.restore(world.host("s0").disk.backup())
+    with pytest.raises(StorageError, match=FILE):
+        await start()
+    cluster.crash("s0")
+    world.crash("copy")
+    with pytest.raises(InvalidConfig, match=FILE):
+        await start()
+
+    machine.disk.remove(Path("/data", FILE))
+    copy = await start()
+    await cluster.until_ready("copy")
+    await cluster.restart("s0")
+    await asyncio.sleep(60)
+    assert not await cluster.is_ready("copy")
+    shown = [it.detail for it in copy.host.reporter.conditions.active() if it.is_error]
+    assert any(world.host("s0").address in it for it in shown)

@@ -100,7 +100,7 @@ class CopyDetector:
             if not await is_refused(agent.config, agent.port, servers):
                 admissions, refused_since = admissions + 1, inf
             elif is_proved:
-                await self._record(other)
+                self.found.set_result(await record_copy(agent.config, self._runtime, other.host))
                 return
             else:
                 refused_since = min(refused_since, clock.now())
@@ -124,18 +124,19 @@ class CopyDetector:
         there = [it.name for it in members if (it.address, it.port) == (other.host, other.port)]
         return there == [self._agent.config.node_name]
 
-    async def _record(self, other: Listen) -> None:
-        config, disk = self._agent.config, self._runtime.disk
-        finding = (
-            f'The agent at {config.advertise_lan} is a copy of the host "{config.node_name}", '
-            f"which was running at {other.host}."
-        )
-        path = Path(config.data_dir) / FILE
-        try:
-            await disk.run_aside(partial(disk.write_atomic, path, f"{finding}\n".encode()))
-        except OSError as error:
-            log.warning("refusal of this copy not stored", path=str(path), error=str(error))
-        self.found.set_result(finding)
+
+async def record_copy(config: AgentConfig, runtime: Runtime, original: str) -> str:
+    """Store that this agent is a copy of the one at ``original``; return that finding."""
+    finding = (
+        f'The agent at {config.advertise_lan} is a copy of the host "{config.node_name}", '
+        f"which was running at {original}."
+    )
+    disk, path = runtime.disk, Path(config.data_dir) / FILE
+    try:
+        await disk.run_aside(partial(disk.write_atomic, path, f"{finding}\n".encode()))
+    except OSError as error:
+        log.warning("refusal of this copy not stored", path=str(path), error=str(error))
+    return finding
 
 
 async def is_refused(config: AgentConfig, port: RPCPort, servers: Iterable[str]) -> bool:
