@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import os
+import sys
 from contextlib import chdir
 from functools import partial
 from pathlib import Path
@@ -23,6 +25,7 @@ from lictor.cli.commands.install.survey import survey
 from lictor.client.errors import ClientError
 from lictor.daemon.preflight import check_consul_directory
 from lictor.process.errors import Failure
+from lictor.process.signals import termination_interrupts
 from lictor.process.terminal import echo
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig, InvalidConfig
@@ -155,28 +158,27 @@ def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> Non
         remarks = []  # they ask for the restart that this does
     # Once an agent has run here, Consul's state is outdated, and only an operator may go back.
     is_first_start = bool(consul_pid()) and not (DATA / "node-id").exists()
-    agent = f"The {'server' if config.server else 'client'} {config.node_name}"
-    try:
-        carry_out(planned, dry_run=dry_run, timeout=timeout)
-        echo(*remarks)
-        if dry_run:
-            return
-        if reason := move.await_start(timeout):
-            echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
-            echo(*_LATER_FAILURE)
-        else:
-            await_member(config, resolves=False, timeout=timeout)
-            ready = verdict(config, resolves=False) if consul.had_names else "is ready."
-            echo(f"{agent} {ready}")
-    except (Failure, ClientError, OSError) as error:
-        if dry_run or consul.is_finished or not RECORD.exists():
-            raise
-        failure = error if isinstance(error, Failure) else Failure(f"Error: {error}")
-        where = "here" if consul.is_live else "on every host that has moved"
-        outcome = [f"Or return to Consul: run `lictor install -uninstall` {where}."]
-        if is_first_start and not move.is_starting():
-            outcome = _fall_back(consul, config, timeout)
-        raise Failure(failure.message, *failure.details, *outcome) from error
+    with termination_interrupts(hangup=True) as interrupts:
+        try:
+            carry_out(planned, dry_run=dry_run, timeout=timeout)
+            echo(*remarks)
+            if dry_run:
+                return
+            _await_agent(consul, config, timeout)
+        except (Failure, ClientError, OSError, KeyboardInterrupt) as error:
+            interrupts.ignore()
+            if dry_run or consul.is_finished or not RECORD.exists():
+                raise
+            failure = error if isinstance(error, Failure) else Failure(f"Error: {error}")
+            if isinstance(error, KeyboardInterrupt):
+                failure = Failure("Error: the move was interrupted", code=128 + interrupts.number)
+            where = "here" if consul.is_live else "on every host that has moved"
+            outcome = [f"Or return to Consul: run `lictor install -uninstall` {where}."]
+            if is_first_start and not move.is_starting():
+                outcome = _fall_back(consul, config, timeout)
+            elif isinstance(error, KeyboardInterrupt):
+                outcome.insert(0, "This host may have no agent until you run this command again.")
+            raise Failure(failure.message, *failure.details, *outcome, code=failure.code) from error
     if is_first_start:
         command = join(["lictor", "validate", *consul.config_paths, str(CONFIG)])
         echo(f"To check this agent's settings after a change: {command}")
@@ -187,9 +189,23 @@ def _swap(consul: Replaced, *, live: bool, dry_run: bool, timeout: float) -> Non
         )
 
 
+def _await_agent(consul: Replaced, config: AgentConfig, timeout: float) -> None:
+    agent = f"The {'server' if config.server else 'client'} {config.node_name}"
+    if reason := move.await_start(timeout):
+        echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
+        echo(*_LATER_FAILURE)
+    else:
+        await_member(config, resolves=False, timeout=timeout)
+        ready = verdict(config, resolves=False) if consul.had_names else "is ready."
+        echo(f"{agent} {ready}")
+
+
 def _fall_back(consul: Replaced, config: AgentConfig, timeout: float) -> list[str]:
     """Start Consul again if that is safe. Returns what the operator must know."""
-    echo("Lictor did not start.")
+    try:
+        echo("Lictor did not start.")
+    except Failure:  # the terminal is gone, and Consul must return anyway
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     try:
         if move.is_alias():
             system.run("systemctl", "stop", "--job-mode=ignore-dependencies", AGENT_UNIT)
