@@ -56,6 +56,16 @@ def await_member(
         raise _not_ready(config, error) from error
 
 
+def unready(config: AgentConfig) -> str:
+    """Why the agent is not ready at this moment; empty if it is, or has no HTTP port to ask."""
+    try:
+        if config.listeners.http:
+            _check_ready(config, FIREWALL_WAIT, needs_primary=False)
+    except AgentError as error:
+        return str(error)
+    return ""
+
+
 def _not_ready(config: AgentConfig, error: AgentError) -> Failure:
     message = f"Error: the agent runs, but is not ready: {error}"
     if closed := _closed_ports(config):

@@ -13,7 +13,7 @@ from cryptography import x509
 
 from lictor.cli.commands.init.inventory import HostSpec
 from lictor.cli.commands.init.plan import HOST_FILES
-from lictor.cli.commands.install import bootstrap, changes, command, layout, survey, system
+from lictor.cli.commands.install import bootstrap, changes, command, driver, layout, survey, system
 from lictor.cli.commands.install.backup import Backup, check_successor
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
@@ -429,3 +429,26 @@ def test_an_enrolled_server_of_a_secondary_needs_no_replication_token_in_a_file(
     _, warnings = preview(Request(), replace(BARE, credentials=held), Source.EXISTING)
     assert [each for each in warnings if "retry_join_wan" in each]
     assert not [each for each in warnings if "tokens.replication" in each]
+
+
+@pytest.mark.parametrize(
+    ("settings", "waits"),
+    [
+        ({"retry_join": ("s1",)}, True),
+        ({"retry_join": ("s1",), "server": True}, True),
+        ({"retry_join": ("s1",), "server": True, "bootstrap_expect": 3}, False),
+        ({}, False),
+    ],
+)
+def test_a_host_without_credentials_is_not_passed_off_as_ready(
+    agent, reply, tmp_path, monkeypatch, capsys, settings, waits
+):
+    monkeypatch.setattr(system, "unit_state", lambda _: RUNNING)
+    monkeypatch.setattr(system, "run", lambda *_: "")
+    agent.answers["GET /v1/lictor/ready"] = reply(503, b"not ready: it has no vote yet")
+    off, http = Listen("127.0.0.1", -1), Listen("127.0.0.1", int(agent.address.split(":")[1]))
+    listeners = Listeners(rpc=off, serf_lan=off, serf_wan=off, http=(http,))
+    config = AgentConfig(data_dir=str(tmp_path), listeners=listeners, **settings)
+    with pytest.raises(Failure, match="no vote yet") if waits else nullcontext():
+        driver._conclude(Request(), BARE, Source.EXISTING, config, 0)
+    assert waits or "no vote yet" in capsys.readouterr().out
