@@ -74,9 +74,18 @@ def uninstall(*, dry_run: bool) -> None:
             system.remove(drop_ins)
         echo(
             "The data, the configuration, the tokens and their users are kept.",
-            "`lictor install` starts this member again. To retire it, run `lictor host remove` "
-            "on another host.",
+            f"`lictor install` starts this member again. {_retirement()}",
         )
+
+
+def _retirement() -> str:
+    """Only a cluster that manages its hosts has given them credentials, and can remove them."""
+    try:
+        is_managed = survey(None).credentials is not None
+    except (Failure, InvalidConfig, OSError):  # a broken configuration must not fail the removal
+        return "To retire it, see docs/guides/install.md#uninstall."
+    command = "lictor host remove" if is_managed else "lictor force-leave"
+    return f"To retire it, run `{command}` on another host."
 
 
 def removal() -> list[changes.Change]:

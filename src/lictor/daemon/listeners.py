@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -16,6 +17,8 @@ def listener_errors(what: str, address: Listen) -> Iterator[None]:
         yield
     except OSError as error:
         reason = os.strerror(error.errno).lower() if error.errno else str(error)
+        if error.errno == errno.EACCES and 0 < address.port < 1024:
+            reason += "; a port below 1024 needs CAP_NET_BIND_SERVICE (docs/reference/systemd.md)"
         message = f"{what} on {address.text}: {reason}"
         raise OSError(error.errno, message) from error
 

@@ -452,3 +452,13 @@ def test_a_host_without_credentials_is_not_passed_off_as_ready(
     with pytest.raises(Failure, match="no vote yet") if waits else nullcontext():
         driver._conclude(Request(), BARE, Source.EXISTING, config, 0)
     assert waits or "no vote yet" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_managed", [False, True])
+def test_only_a_managed_host_is_retired_with_host_remove(monkeypatch, capsys, is_managed):
+    monkeypatch.setattr(driver, "exclusive_run", nullcontext)
+    monkeypatch.setattr(driver, "removal", lambda: [changes.Call("Remove", lambda _: None)])
+    monkeypatch.setattr(driver, "survey", lambda _: installed() if is_managed else BARE)
+    monkeypatch.setattr(system, "remove", lambda _: None)
+    driver.uninstall(dry_run=False)
+    assert ("lictor host remove" in capsys.readouterr().out) == is_managed
