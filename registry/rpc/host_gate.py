@@ -182,7 +182,8 @@ class HostGate:
                 raise Rejected(
                     Reason.WRONG_IDENTITY,
                     f'the host "{host.name}" {ALREADY_RUNNING} {other}; '
-                    "enroll each host with a data directory of its own",
+                    "a host that has moved is admitted shortly, "
+                    "and a copy needs a data directory of its own",
                 )
 
         return check

@@ -102,6 +102,9 @@ async def test_a_move_beside_a_silent_majority_waits_for_the_operator(
     assert any("peers.json" in line.get("fix", "") for line in lines)
     assert cluster.agents["s0"].host.unready() == MAY_BE_COPY
     assert cluster.agents["s1"].host.unready() == REFUSES_MOVE
+    for name in ("s0", "s1"):
+        checks = (await cluster.get(name, "/v1/lictor/doctor"))["Checks"]
+        assert "membership.md#a-silent-majority" in str(checks)
 
     if remedy == "peers.json":
         peers = [
