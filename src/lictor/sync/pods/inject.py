@@ -86,7 +86,7 @@ class Injection:
         service = name, metadata.get("namespace") or ""
         if service in self._services:
             self.notes.append(
-                f"{self._services[service]} and {_title(workload)} have one service account, so both"
+                f"{self._services[service]} and {_title(workload)} share an account, so both"
                 f" are the service {name}, and intentions cannot tell them apart."
             )
         is_first = service not in self._services
