@@ -201,17 +201,14 @@ def _conclude(
 ) -> None:
     agent = f"The {'server' if config.server else 'client'} {config.node_name}"
     has_cluster = source is Source.NEW_CLUSTER or facts.credentials is not None
-    joins = bool(config.retry_join or config.start_join) and not facts.is_from_init
-    is_founder = config.bootstrap_expect and (source is Source.INVITATION or not has_cluster)
-    if is_founder or not (has_cluster or joins):
+    if not has_cluster or (source is Source.INVITATION and config.bootstrap_expect):
         echo(f"{agent} runs.")  # a leader may need servers that are installed after this one
         if reason := unready(config):
             echo(f"It is not ready yet: {reason}")
         if facts.is_from_init and not (facts.has_data or facts.folder_data):
             echo("Once all agents run: `lictor init -finish`, and `lictor operator format hold`.")
         return
-    # Without credentials, DNS may get its token only after this command.
-    resolves = has_cluster and not resolver_obstacle(facts, config)
+    resolves = not resolver_obstacle(facts, config)
     await_member(config, resolves=resolves, timeout=timeout, is_new=source is Source.INVITATION)
     echo(f"{agent} {verdict(config, resolves=resolves)}")
     if source is Source.NEW_CLUSTER:
