@@ -267,6 +267,7 @@ def container_inbound(
         prerouting_nat=redirection,
         input_filter=[
             "iif lo accept",
+            *(f"{listener} {_TRANSFER}" for listener in own),
             *(f"{protocol} dport {port} accept" for port, protocol in ports.public),
             *(f"{family} saddr {at} tcp dport {port} accept" for family, at, port in hosts),
             *(f"{listener} {each} ct mark set {MESH_DSCP}" for listener in own for each in marked),
@@ -309,11 +310,11 @@ def container_outbound(
             f"tcp sport {port} {_REFUSAL} drop",
             *(f"udp length 8 skuid {user} update @gone_{it} {{ {it} daddr }} drop" for it in sets),
             *(f"{_SYN} {it} daddr @gone_{it} reject with tcp reset" for it in sets),
-        ],
-        output_mangle=[
-            f"{_SYN} meta skuid {user} {_family(each)} daddr {each}"
-            f" {_family(each)} dscp set {MESH_DSCP}"
-            for each in subnets
+            *(
+                f"{_SYN} meta skuid {user} {_family(each)} daddr {each}"
+                f" {_family(each)} dscp set {MESH_DSCP}"
+                for each in subnets
+            ),
         ],
         output_nat=[
             f"meta skuid {user} accept",
