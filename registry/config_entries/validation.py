@@ -101,7 +101,7 @@ def _checked(kind: str, written: AnyEntry | IntentionsBody) -> AnyConfigEntry:
         check_meta(entry.meta)
     checked = KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))
     for name in _destinations(checked):
-        if not fits_handshake(name):
+        if len(name.encode(errors="replace")) > MAX_DESTINATION or "\0" in name:
             raise Refused(f"the service {name[:40]!r} cannot be named in a TLS handshake")
     return checked
 
@@ -120,11 +120,6 @@ def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
     if problems := list(argument_problems(entry, restricting=True)):
         raise Refused(problem_list(problems))
     return entry
-
-
-def fits_handshake(service: str) -> bool:
-    """Whether a proxy can put the name ``service`` into the SNI of a TLS handshake."""
-    return len(service.encode(errors="replace")) <= MAX_DESTINATION and "\0" not in service
 
 
 def _destinations(entry: AnyConfigEntry) -> Iterable[str]:

@@ -223,6 +223,8 @@ SERVING = [
     "troubleshoot ports -ports=\x1b",
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",
     "troubleshoot upstreams -envoy-admin-endpoint=\x1b",
+    "connect inject -image=lictor BAD",
+    "sync pods -node=n -name=\x1b",
     "sync docker -host-address=\x1b",
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
     "operator rotate management-token -env-file=BAD",

@@ -258,6 +258,7 @@ class Subject:
             SetServiceIntentions(rules),
             SetServiceIntentions(replace(rules, sources=(self.source,)), restores=True),
             SetManualVirtualIPs(name, (self.address,)),
+            SetManualVirtualIPs(name, ()),  # or else the address would outlast the subject
             entry("jwt-provider", name, JSONWebKeySet=JWKS),
             *(
                 DeleteConfigEntry(kind, name)
