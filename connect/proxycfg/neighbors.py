@@ -76,9 +76,10 @@ class Neighbors(Struct, frozen=True):
         containers = self.containers.get(upstream.name, ()) if clusters else ()
         identity = ServiceIdentity(own.trust_domain, own.datacenter, upstream.name).uri
         parts = [
-            _part_for(each, upstream, is_alone=len(containers) == 1)
+            _part_for(each, host, upstream, is_alone=len(containers) == 1)
             for each in containers
             if each.port and not each.is_balanced
+            for host in each.hosts
         ]
         taken = {at for each in parts for at in each.neighbor_addresses}
         addresses = tuple(at for at in self.services.get(upstream.name, ()) if at not in taken)
@@ -118,15 +119,17 @@ def is_routed(upstream: Upstream) -> bool:
     return bool(others or node.resolver is None or node.load_balancer or not is_whole)
 
 
-def _part_for(container: Neighbor, whole: Upstream, *, is_alone: bool) -> Upstream:
-    """The calls to the declared port of ``container``. Only routes and health lead elsewhere."""
-    addresses = tuple(Address(host=host, port=container.port) for host in container.hosts)
-    part = replace(_as_part(whole, container.hosts[0]), neighbor_addresses=addresses)
+def _part_for(container: Neighbor, host: str, whole: Upstream, *, is_alone: bool) -> Upstream:
+    """The calls to the declared port at ``host``. Only routes and health lead elsewhere."""
+    addresses = (Address(host=host, port=container.port),)
+    part = replace(_as_part(whole, host), neighbor_addresses=addresses)
     if is_routed(whole):
         return part
     ((name, cluster),) = whole.clusters.items()
     endpoints = tuple(
-        replace(each, priority=0 if each.service_id == container.proxy_id else 1 + each.priority)
+        replace(each, host=host, priority=0)  # the call stays in the network that it was made in
+        if each.service_id == container.proxy_id
+        else replace(each, priority=1 + each.priority)
         for each in cluster.endpoints
         if each.service_id == container.proxy_id or not each.is_critical
     )

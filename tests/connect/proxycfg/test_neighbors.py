@@ -19,7 +19,10 @@ def snapshot_of(statuses=("passing", "passing"), routes=None, behind=(), **field
     """That of ``web``, beside two containers of ``db`` whose declared port is 80."""
     fields = {"port": 80, "other_ports": (81,), "public": (82,)} | fields
     hosts = {"db-1": ONE, "db-2": TWO}
-    containers = (Neighbor(proxy_id=id_, hosts=(at,), **fields) for id_, at in hosts.items())
+    containers = (
+        Neighbor(proxy_id=id_, hosts=(at, f"10.0.1.{int(at[-1]) + 5}"), **fields)
+        for id_, at in hosts.items()
+    )
     neighbors = Neighbors(
         {"db": tuple(Address(host=at, port=80) for at in (ONE, TWO, "10.0.0.3") if fields["port"])},
         {id_: Address(host=at, port=21000) for id_, at in hosts.items()},
@@ -88,6 +91,10 @@ def test_kubernetes_chooses_a_services_pods_unless_routes_apply(is_declared, fai
     )
     assert first_choice(snapshot, "10.96.0.1", 8000) == expected
     assert first_choice(snapshot, TWO, 80) == ["2:80"]
+
+
+def test_a_call_stays_in_the_network_of_the_address_that_was_dialed():
+    assert first_choice(snapshot_of(), "10.0.1.6", 80) == ["6:21000"]
 
 
 def test_a_failover_target_comes_before_a_critical_container():
