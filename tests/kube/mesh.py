@@ -60,6 +60,10 @@ class Namespace:
         timeout = f"--timeout={SECONDS}s"
         self.kubectl("wait", timeout, "--for=condition=Complete", "job/job")
         self.kubectl("wait", timeout, "--for=condition=Ready", "pod", "--selector=!job-name")
+        # CoreDNS caches for 30 s that a member's name did not exist
+        members = ",".join(f"etcd-{number}.etcd:2379" for number in range(3))
+        health = f"etcdctl --endpoints={members} endpoint health"
+        self.execute("client", "sh", "-c", f"for _ in $(seq 20); do {health} && exit; done; false")
 
     def pods(self, app: str = "") -> dict[str, str]:
         """The address of each pod that is not stopping, by its name."""
