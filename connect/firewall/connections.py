@@ -1,4 +1,4 @@
-"""Applies new rules to the TCP connections that began before them. It needs CAP_NET_ADMIN.
+"""Applies new rules to the TCP connections that began before them. Needs CAP_NET_ADMIN.
 
 Source: Linux, ``inet_diag.h`` and ``nfnetlink_conntrack.h``. Functions raise OSError.
 """
@@ -18,7 +18,7 @@ from .netlink import ACKNOWLEDGED, DUMP, ask, attribute
 LISTENING: Final = 1 << 10
 CONNECTING: Final = 1 << 2
 CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8
-"""Sets of states. The last has the connections that are open in at least one direction."""
+"""Sets of TCP states. ``CONNECTED`` has the connections that are open in either direction."""
 
 _SOCK_DIAG: Final = 4
 _LIST, _DESTROY, _DELETE_TRACKING = 20, 21, 0x102
@@ -34,12 +34,12 @@ class TcpSocket(NamedTuple):
 
     @property
     def port(self) -> int:
-        """Its own."""
+        """The socket's local port."""
         return int.from_bytes(self.id[:2])
 
     @property
     def addresses(self) -> tuple[bytes, bytes]:
-        """Its own and its peer's, as packets have them."""
+        """The local address and the peer's address, as packets carry them."""
         own, peer = self.id[4:20], self.id[20:36]
         if self.family == socket.AF_INET:
             return own[:4], peer[:4]
@@ -47,18 +47,18 @@ class TcpSocket(NamedTuple):
 
     @property
     def peer(self) -> tuple[str, int]:
-        """The host and port, before any redirection."""
+        """The peer's host and port, before any redirection."""
         return str(ip_address(self.addresses[1])), int.from_bytes(self.id[2:4])
 
     @property
     def is_local(self) -> bool:
-        """Whether its peer is in this network too."""
+        """Whether the socket's peer is in this network namespace too."""
         own, peer = self.addresses
         return own == peer or ip_address(peer).is_loopback
 
 
 def tcp_sockets(states: int) -> list[TcpSocket]:
-    """Those in one of ``states``."""
+    """The TCP sockets of this network namespace that are in one of ``states``."""
     return [
         TcpSocket(family, message[4:52])
         for family in (socket.AF_INET, socket.AF_INET6)
@@ -67,7 +67,7 @@ def tcp_sockets(states: int) -> list[TcpSocket]:
 
 
 def reset(one: TcpSocket) -> bool:
-    """End it at both sides. Return False if the kernel was built without this."""
+    """Reset a connection at both ends. Return False if the kernel cannot destroy sockets."""
     try:
         ask(_SOCK_DIAG, _DESTROY, ACKNOWLEDGED, _selection(one.family, CONNECTED, one.id))
     except OSError as error:
@@ -79,7 +79,7 @@ def reset(one: TcpSocket) -> bool:
 
 
 def forget(one: TcpSocket) -> None:
-    """Delete its connection tracking, so that NAT sees its next packet as the first."""
+    """Delete a connection's tracking entry, so that NAT sees its next packet as the first."""
     own, peer = one.addresses
     family, kind = (socket.AF_INET, 1) if len(own) == 4 else (socket.AF_INET6, 3)
     hosts = attribute(kind, own) + attribute(kind + 1, peer)

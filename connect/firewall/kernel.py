@@ -47,7 +47,7 @@ class Nftables:
         others = _netfilter_sockets()
         self._context = ctypes.c_void_p(library.nft_ctx_new(0))
         (self.descriptor,) = _netfilter_sockets() - others
-        """Its socket. An owned table lasts until every process has closed its copy of this."""
+        """The netlink socket. An owned table lasts until every copy of the socket is closed."""
         library.nft_ctx_buffer_output(self._context)
         library.nft_ctx_buffer_error(self._context)
 
@@ -65,7 +65,7 @@ class Nftables:
 
 
 def _netfilter_sockets() -> set[int]:
-    """The library does not tell which socket it has opened."""
+    """This process's netfilter sockets. The library does not tell which one it has opened."""
     found = set()
     for path in Path("/proc/self/fd").iterdir():
         with suppress(OSError):  # it has just been closed

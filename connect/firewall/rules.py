@@ -93,7 +93,7 @@ def restore_input(redirection: Redirection, version: int, hooks: list[str]) -> s
 
 
 def _dns_rules(redirection: Redirection, version: int) -> list[str]:
-    """As in Consul: an address alone gets all queries; with a port, only its own move there."""
+    """Redirect DNS as Consul does: all queries to ``dns_ip``, or its queries to ``dns_port``."""
     address = redirection.dns_ip or (IPv4Address("127.0.0.1") if redirection.dns_port else None)
     if address is None or address.version != version:
         return []
@@ -127,12 +127,12 @@ class PortUse:
 
     @property
     def lasting_name(self) -> str:
-        """A table without a claimant is needed only while its port has a listener."""
+        """The lasting table's name. Without a claimant, it stays while the port has a listener."""
         return f"lictor-closed-{self.port}" + ("" if self.has_program else f"-{self.claimant}")
 
 
 def owned_name(port: int, pid: int) -> str:
-    """With ``pid``, a saved copy of the ruleset does not collide with a later run."""
+    """The owned table's name. ``pid`` keeps a saved ruleset from colliding with a later run."""
     return f"lictor-port-{port}-{pid}"
 
 
@@ -218,7 +218,7 @@ class ContainerPorts:
     """Who reaches which ports of a container."""
 
     public: Sequence[tuple[int, str]] = ()
-    """Open to all, each with its protocol."""
+    """The ports that are open to all, each with its protocol."""
     for_host: Sequence[int] = ()
     """TCP ports that are open to the ``gateways``, from which the host's connections come."""
     gateways: Sequence[str] = ()
@@ -227,9 +227,9 @@ class ContainerPorts:
     other_ports: int = 0
     """The sidecar's listener for all other TCP ports; 0 if those are closed to the mesh too."""
     excluded: Sequence[int] = ()
-    """The TCP ports that do not lead to that listener."""
+    """The TCP ports that do not lead to the listener ``other_ports``."""
     declared: int = 0
-    """A port that leads to the listener ``sidecar`` instead."""
+    """A port of the application whose calls are redirected to the listener ``sidecar``."""
     needs_mark: bool = True
     """Whether only a call with :data:`MESH_DSCP` reaches the sidecar. A cloud may clear it."""
 
@@ -239,10 +239,10 @@ def container_inbound(
 ) -> str:
     """An nftables table that closes a container's ports, for the life of its network.
 
-    It drops a new connection instead of refusing it, so that a caller which has just started keeps
-    trying until it has its own sidecar. Only the first packet of a sidecar has :data:`MESH_DSCP`,
-    which leads it to this container's sidecar. That mark grants nothing: mutual TLS follows.
-    The earlier connections to ``listening`` carry no more.
+    The table drops a new connection instead of refusing it, so that a caller which has just started
+    keeps trying until it has its own sidecar. A calling sidecar marks its first packet with
+    :data:`MESH_DSCP`, which leads the call to this container's sidecar. The mark grants nothing:
+    mutual TLS follows. Earlier connections to the ports ``listening`` are reset.
     """
     reset = "tcp flags & rst == 0 reject with tcp reset"
     marked = [f"{_SYN} {family} dscp {MESH_DSCP}" for family in ("ip", "ip6")]
@@ -296,9 +296,9 @@ def container_outbound(
 ) -> str:
     """A table that redirects the TCP calls and the DNS queries of all but ``user``.
 
-    It marks the calls of that user, the sidecar, to the container's own ``subnets``. An empty
-    datagram from the sidecar has the calls to its destination address refused for a second, which
-    needs no privilege.
+    ``user`` is the sidecar, whose calls to the container's own ``subnets`` are marked. When the
+    sidecar sends an empty datagram to an address, calls to that address are refused for a second.
+    So the sidecar can have calls refused after it has given up its privileges.
     """
     sets = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
     return _replaced_table(
@@ -358,7 +358,7 @@ def _family(address: str) -> str:
 
 
 def _replaced_table(name: str, *sets: str, **chains: list[str]) -> str:
-    """Each chain is named for its hook and its place there."""
+    """Commands that replace the table ``name``. A chain is named for its hook and priority."""
     lines = [deletion(name), f"table inet {name} {{", *sets]
     for chain, rules in chains.items():
         hook, place = chain.split("_")

@@ -11,11 +11,11 @@ from functools import lru_cache
 from typing import Final
 
 FIXED_SOURCES: Final = ("192.0.0.8", "100::8")
-"""What the application sees of any other caller. Source: RFC 7600 and RFC 6666."""
+"""The source addresses of a caller that has no stand-in. Source: RFC 7600 and RFC 6666."""
 
 
 def stand_in_prefixes(addresses: Iterable[str]) -> dict[str, str]:
-    """By the first two numbers of each of a container's IPv4 ``addresses``: those of a stand-in."""
+    """Map the /16 prefix of each of a container's IPv4 ``addresses`` to its stand-ins' prefix."""
     own = sorted({each.rsplit(".", 2)[0] for each in addresses if ":" not in each})
     return {prefix: f"127.{number}" for number, prefix in zip(range(128, 255), own, strict=False)}
 

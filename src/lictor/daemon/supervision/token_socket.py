@@ -27,7 +27,7 @@ PEER: Final = struct.Struct("iII")
 
 
 class TokenSocket:
-    """It reads no request, so no user can keep a connection open."""
+    """Sends each caller its tokens. No request is read, so nobody can keep a connection open."""
 
     def __init__(self, tokens: AgentTokens | None) -> None:
         """``tokens`` is ``None`` when ACLs are disabled."""
@@ -35,7 +35,7 @@ class TokenSocket:
         self._server: asyncio.Server | None = None
 
     def create_root_secret(self, default_policy: str, rng: Random) -> None:
-        """Where ACLs allow by default, root may do more without one."""
+        """Create root's secret if ACLs deny by default. Otherwise root may do more without one."""
         if self._tokens is not None and default_policy == "deny":
             self._tokens.root = rng.randbytes(16).hex()
 
@@ -50,7 +50,10 @@ class TokenSocket:
             self._server.close()
 
     def for_root(self) -> HostTokens:
-        """All of them. Root's secret needs the DNS token, with which its doctor reads."""
+        """Every service token of this host, and root's secret.
+
+        Root's secret is included only if the agent has a DNS token, with which root's doctor reads.
+        """
         if (tokens := self._tokens) is None:
             return HostTokens()
         return HostTokens(tokens.root if tokens.dns else "", dict(tokens.services))
@@ -64,7 +67,10 @@ class TokenSocket:
 
 
 def _runs(user: int, service: str) -> bool:
-    """Never for user 0, who may be confined in a container, and owns each directory at first."""
+    """Whether ``user`` runs ``service``.
+
+    User 0 never does: root may be confined in a container, and owns each directory at first.
+    """
     try:
         return user != 0 and (UNIT_DIRECTORIES / service).lstat().st_uid == user
     except OSError:

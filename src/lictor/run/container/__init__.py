@@ -1,1 +1,1 @@
-"""The sidecar that ``lictor sync docker -mesh`` runs for a container. Pods have it too."""
+"""The sidecar of a container under ``lictor sync docker -mesh``. A pod's sidecar reuses it."""

@@ -51,7 +51,7 @@ MAX_DROPPED: Final = 16
 
 
 def neighbors_of(settings: Settings, table: Table) -> Neighbors:
-    """The places in the container's own networks."""
+    """The addresses at which this container calls others of the mesh, in its own networks."""
     services: dict[str, tuple[Address, ...]] = defaultdict(tuple)
     sidecars: dict[str, Address] = {}
     for it in sorted(table.places, key=lambda it: ":" in it.address):
@@ -81,7 +81,10 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
 
 
 def _service_port(front: Front, own: str) -> ServicePort:
-    """``front`` for the sidecar ``own``, which on loopback can call only its public listener."""
+    """A port of a Kubernetes Service, as the sidecar with the proxy ID ``own`` calls it.
+
+    Within its own pod, a sidecar can call only its public listener.
+    """
     backends = [it for it in front.backends if it[0] != own]
     if len(backends) < len(front.backends):
         if front.is_declared:
@@ -111,7 +114,7 @@ def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> s
 
 
 def application_host(listening: list[str], own: str) -> str:
-    """Where to call the application. A call on loopback looks local, so that comes last."""
+    """The host at which to call the application. Loopback comes last: such a call looks local."""
     hosts = (own if ip_address(each).is_unspecified else each for each in listening)
     return min(hosts, key=lambda each: (ip_address(each).is_loopback, each != own))
 
@@ -127,7 +130,7 @@ def _udp_ports() -> set[int]:
 
 
 class ContainerInstance:
-    """The instance that ``settings`` describe."""
+    """Registers and checks the service instance that ``settings`` describe."""
 
     def __init__(self, agent: AgentLink, runtime: Runtime, settings: Settings) -> None:
         self._agent, self._runtime, self._settings = agent, runtime, settings
@@ -178,7 +181,7 @@ class ContainerInstance:
             self._changed.set()
 
     async def register_neighbors(self, neighbors: Neighbors) -> None:
-        """For Envoy, whose configuration the agent builds."""
+        """Put ``neighbors`` into the registration, from which the agent configures Envoy."""
         config = self._definition.sidecar["Proxy"]["Config"]
         await self._change(config, NEIGHBORS, msgspec.json.encode(neighbors).decode())
 
@@ -209,7 +212,7 @@ class ContainerInstance:
                 await self._change(self._reported["Meta"], DROPPED_UDP, ports)
 
     async def _declare_protocol(self) -> None:
-        """A conflict is a warning of the check, since the container is running anyway."""
+        """Declare the service's protocol. A conflict is only a warning: the container runs."""
         own, clock = self._settings, self._runtime.clock
         declaration = Declaration(self._agent, own.name, own.protocol, setting="lictor.mesh")
         while True:

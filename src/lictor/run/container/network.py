@@ -38,7 +38,13 @@ class Sockets(NamedTuple):
 
 
 def capture(settings: Settings) -> Sockets | None:
-    """``None`` if it only closes the ports. Raises FirewallError or OSError."""
+    """Close the container's ports, and redirect its calls to the sockets that are returned.
+
+    A sidecar without a service only closes the ports, and gets ``None``.
+
+    Raises:
+        FirewallError, OSError: the rules or the sockets could not be set up.
+    """
     with closing(Nftables()) as firewall:
         ports, listening = _close_ports(firewall, settings)
         sys.stderr.write(f"{CLOSED}\n")
@@ -90,7 +96,7 @@ def _redirect(firewall: Nftables, settings: Settings, subnets: Sequence[str]) ->
 
 
 def refuse_calls(host: str) -> None:
-    """Have the kernel refuse the calls to ``host`` for a second. It needs no privilege."""
+    """Have the kernel refuse the calls to ``host`` for a second. No privilege is needed."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     # the rule drops the datagram, which fails the call
     with socket.socket(family, socket.SOCK_DGRAM) as link, suppress(OSError):
@@ -98,7 +104,7 @@ def refuse_calls(host: str) -> None:
 
 
 def _close_ports(firewall: Nftables, own: Settings) -> tuple[rules.ContainerPorts, list[int]]:
-    """Also return the closed ports that had a listener."""
+    """Close the ports. Return who may still reach which, and the closed ones with a listener."""
     ports = rules.ContainerPorts(
         public=own.public,
         for_host=own.for_host,

@@ -42,7 +42,7 @@ def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
 
 
 class BuiltinProxy(Proxy):
-    """Serves the calls that wait at ``listeners``. It has no admin port, and takes no successor."""
+    """Lictor's own proxy, without admin port or handover. Serves the calls at ``listeners``."""
 
     def __init__(
         self, agent: AgentLink, runtime: Runtime, proxy_id: str, listeners: list[socket.socket]
@@ -71,7 +71,7 @@ class BuiltinProxy(Proxy):
             return await self._workers.start(talk, number=number, sockets=channel.fileno())
 
     async def _lend(self, request: Borrow) -> list[socket.socket]:
-        """It waits until the worker knows the upstreams' endpoints."""
+        """Give the worker its listeners, once the worker knows the upstreams' endpoints."""
         feed, clock = self.feed, self._clock
         while not (feed.loaded_version and feed.snapshot):
             await clock.sleep(POLL_INTERVAL)
@@ -85,7 +85,7 @@ class BuiltinProxy(Proxy):
 
 
 async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
-    """Start Envoy, and again whenever it ends. It ends with the container."""
+    """Start Envoy, and restart it whenever it exits. Envoy ends with the container."""
     settings = agent.address.settings
     command = (
         *(*python_command(), "-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),

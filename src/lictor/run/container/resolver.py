@@ -1,6 +1,6 @@
 """Answers a container's queries for ``.consul``, and passes the others to its name server.
 
-The agent's DNS port is seldom in a container's reach, so its answers come over HTTP.
+The agent's DNS port is seldom in a container's reach, so the resolver asks the agent over HTTP.
 """
 
 from __future__ import annotations
@@ -20,16 +20,17 @@ from lictor.runtime.interfaces import Clock
 
 TIMEOUT: Final = 5.0
 MAX_QUERIES: Final = 256
-"""At one time. The others wait in the socket."""
+"""The queries that are served at one time. Further ones wait in the socket."""
 _SERVICE: Final = re.compile(r"([\w-]+)\.(service|connect|virtual)\.consul\.")
 
 log = structlog.get_logger("dns")
 
 
 class Resolver:
-    """``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent.
+    """The DNS server of one container or pod.
 
-    A pod's token may not ask the agent, so with ``may_forward`` its name server gets those queries.
+    ``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent. With
+    ``may_forward``, the pod's name server gets the queries that the agent denies to its token.
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class Resolver:
             return None
 
     async def _look_up(self, name: str, kind: str) -> Any:
-        """A service in the mesh has its virtual address, because its own ports are closed."""
+        """Resolve ``name``. A mesh service gets its virtual address, as its ports are closed."""
         match = _SERVICE.fullmatch(name.lower())
         if match and kind in {"A", "AAAA"} and (address := await self._virtual_address(match[1])):
             answers = [f"{name} 0 IN A {address}"] if kind == "A" else []

@@ -40,7 +40,7 @@ LEAVE_TIMEOUT: Final = 1.0
 
 
 def run(settings: Settings, sockets: Sockets | None) -> None:
-    """Without ``sockets`` it only waits, to show the sync that the ports are closed."""
+    """Run the sidecar. Without ``sockets``, only wait, so that the sync sees the ports closed."""
 
     async def work(runtime: Runtime, stopping: asyncio.Event) -> None:
         if sockets is None:
@@ -101,7 +101,7 @@ class Sidecar:
         return all(map(listening_hosts, ports))
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Serve until ``stopping`` is set. It waits for the agent and for a valid token."""
+        """Wait for the agent and for a valid token, and then serve until ``stopping`` is set."""
         agent, clock, builtin = self._agent, self._clock, self._builtin
         resolver = Resolver(agent, clock, self._snapshot, may_forward=bool(self._settings.pod))
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
