@@ -338,7 +338,8 @@ def test_manual_addresses_in_source_deployment_files_and_alert_rules_exist():
     assert [each for each in found if not is_current_address(*each[1:])] == []
 
 
-def test_the_changes_and_the_formats_have_this_version():
+def test_the_readme_the_changes_and_the_formats_have_this_version():
+    assert f"version {__version__}" in (ROOT / "README.md").read_text()
     releases = re.findall(r"^## (\d\S+)", (ROOT / "CHANGES.md").read_text(), re.MULTILINE)
     assert releases[0] == __version__
     formats = (ROOT / "docs/reference/formats.md").read_text()

@@ -160,7 +160,7 @@ class MeshStory(Story):
         self.rename_and_leave()
 
     def compare(self) -> None:
-        """The same manifests run without the mesh and with it."""
+        """Run one set of manifests without the mesh and with it, and compare the results."""
         with self.steps("the manifests without the mesh"):
             self.plain = Namespace(self, "plain", MANIFESTS.read_text())
             self.plain.wait()
