@@ -162,7 +162,8 @@ def _run(
         ended = False
         while not ended and not reason:
             child.extend(held.expires + TIMING.watchdog_delay)
-            ended = child.has_ended()
+            with interrupts.deferred():
+                ended = child.has_ended()
             if held.is_lost() or (lost.is_set() and not ended):
                 reason = LOCK_LOST
         interrupts.ignore()

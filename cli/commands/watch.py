@@ -135,6 +135,10 @@ def _run(
         with interrupts.deferred():
             child = Subprocess(words, shell=shell, variables=variables, stdin=subprocess.PIPE)
         child.feed(to_json(value, indent=None).encode() + b"\n")
+        ended = False
+        while not ended:
+            with interrupts.deferred():
+                ended = child.has_ended()
         fault = child.wait()
     except KeyboardInterrupt:
         if child is not None:

@@ -105,7 +105,11 @@ class Subprocess:
         self._supervision.extend(deadline)
 
     def has_ended(self) -> bool:
-        """Wait briefly for the child to exit; return whether it has."""
+        """Wait briefly for the child to exit; return whether it has.
+
+        Defer interrupts meanwhile. A KeyboardInterrupt inside ``Popen.wait`` can leave its lock
+        held, and the child then seems to run for ever.
+        """
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(WAIT_INTERVAL)
         return self._process.returncode is not None

@@ -19,6 +19,16 @@ lock.TIMING = Timing(ttl=1.0, renew_after=0.1, retry=0.05, watchdog_delay=0.1, g
 lock.Session.monitor = lambda *_, retries: lock.threading.Event()
 main.main()
 """
+SIGNAL_INSIDE_POPEN = """
+import os, signal, subprocess, sys
+def profile(frame, event, function):
+    inside = event == "c_return" and frame.f_code.co_filename == subprocess.__file__
+    if inside and function.__name__ == "acquire" and os.path.exists({started!r}):
+        sys.setprofile(None)
+        signal.raise_signal(signal.SIGTERM)
+sys.setprofile(profile)
+"""
+"""Sends the signal when ``Popen.wait`` has taken its lock. An exception there leaves it held."""
 STUBBORN = "trap '' TERM; (setsid sleep 100 &); env -i sleep 100 & echo held; wait"
 """Ignores SIGTERM; one descendant leaves the group and its parent, one drops the environment."""
 
@@ -43,8 +53,8 @@ def hold(agent):
     }
     started = []
 
-    def start(*flags, child=STUBBORN):
-        command = [sys.executable, "-c", SHORT_LEASE, "lock", *flags, "p", child]
+    def start(*flags, child=STUBBORN, prelude=""):
+        command = [sys.executable, "-c", prelude + SHORT_LEASE, "lock", *flags, "p", child]
         holder = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
         )
@@ -114,3 +124,10 @@ def test_the_lock_is_released_only_after_the_tree_has_ended(agent, hold, tree, n
     holder.send_signal(number)
     assert holder.wait(30) == 0
     assert seen == [True]
+
+
+def test_a_signal_may_arrive_at_the_worst_moment_of_a_wait(hold, tmp_path):
+    started = tmp_path / "started"
+    prelude = SIGNAL_INSIDE_POPEN.format(started=str(started))
+    holder = hold(child=f"echo held; touch {started}; exec sleep 100", prelude=prelude)
+    assert holder.wait(30) == 0
