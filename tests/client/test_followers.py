@@ -113,6 +113,8 @@ def follows(settings, size):
 c = Client(sys.argv[1])
 """
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
+GUNICORN_MASTER = "from gevent import hub, monkey, pool, socket\n"
+"""What the master imports for its gevent workers, which apply the patches themselves."""
 
 CALLBACK_EXITS = """
 settings = c.settings("app", Pool, on_change=lambda _: sys.exit())
@@ -189,7 +191,7 @@ SCRIPTS = {
     "a loop is closed without a shutdown": PRELUDE + LOOP_CLOSED_WITHOUT_SHUTDOWN,
     "a fork without hooks": NO_HOOKS + PRELUDE + FORK.format(in_child=""),
     "a fork of green threads": PATCH + PRELUDE + FORK.format(in_child=""),
-    "green threads after a fork": PRELUDE + FORK.format(in_child=PATCH),
+    "green threads after a fork": GUNICORN_MASTER + PRELUDE + FORK.format(in_child=PATCH),
 }
 
 

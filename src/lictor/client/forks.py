@@ -70,6 +70,17 @@ def when_threads_are_safe(start: Callable[[], None]) -> None:
         start()
 
 
+def prepare_for_gevent() -> None:
+    """Import what gevent imports on first use, if this process has gevent.
+
+    A worker of gunicorn applies gevent's patches after the fork, when our threads already run.
+    Threads that then import one module at the same time crash or deadlock.
+    """
+    if (gevent := sys.modules.get("gevent")) is not None:
+        for setting in ("loop", "resolver", "threadpool", "format_context"):
+            getattr(gevent.config, setting)
+
+
 class _PostForkHook:
     def __init__(self, earlier: Callable[[], object] | None) -> None:
         self._earlier = earlier

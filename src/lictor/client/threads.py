@@ -261,6 +261,7 @@ class ThreadDriver:
                 # Thread.start would switch to an event loop that is still the parent's too.
                 _thread.start_new_thread(follower.restart, ())
             else:
+                forks.prepare_for_gevent()
                 follower.restart()
 
     def close(self) -> None:
