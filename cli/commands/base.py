@@ -191,6 +191,5 @@ def _sorted(flags: Iterable[Flag]) -> list[Flag]:
 def _describe(one: Flag) -> str:
     head = f"  -{one.word}" + (f"=<{one.kind.name}>" if one.kind.name else "")
     text = f"{one.text} (default {one.default_text})" if one.default_text else one.text
-    return (
-        head + "\n" + textwrap.fill(text, WIDTH, initial_indent=" " * 5, subsequent_indent=" " * 5)
-    )
+    lines = textwrap.wrap(text, WIDTH - 5, break_on_hyphens=False, break_long_words=False)
+    return "\n     ".join([head, *lines])

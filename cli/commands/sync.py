@@ -55,11 +55,18 @@ sync = Group(
 def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
     """Register the containers of a Docker engine with the local agent, until interrupted.
 
-    A container needs the label lictor.service, and may have lictor.port, lictor.tags,
-    lictor.meta.KEY and lictor.check. The sync follows $DOCKER_HOST. Without -mesh it only reads
-    from the engine. It needs the extra docker.
+    With -mesh, a container with the label lictor.mesh gets a sidecar, and joins the mesh. The
+    label's value is tcp, http, http2 or grpc:
+
+    $ lictor sync docker -mesh -http-addr=unix:///run/lictor-control/socket.http
+
+    A container with only the label lictor.service is registered for discovery. Without -mesh, the
+    sync only reads from the engine:
 
     $ lictor sync docker -network=shop_default
+
+    Further labels are lictor.port, lictor.tags, lictor.meta.KEY and lictor.check. The sync follows
+    $DOCKER_HOST, and needs the extra docker.
     """
     limit_arguments(args, 0)
     from lictor.sync.docker.main import run_docker_sync

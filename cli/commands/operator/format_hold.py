@@ -128,8 +128,10 @@ def _older_status(*, holds: bool) -> FormatStatus:
 def _print(status: FormatStatus) -> None:
     if status.hold:
         echo(f"Format {status.format}, held. Any release that supports it can open the data.")
-    else:
+    elif status.older_servers:
         echo(f"Format {status.format}, not held. It rises when the last server is upgraded.")
+    else:
+        echo(f"Format {status.format}, not held. It is the newest that the servers support.")
     if status.older_servers:
         echo(f"Not upgraded, or not seen: {', '.join(status.older_servers)}")
     elif status.supported > status.format:

@@ -80,7 +80,10 @@ def _write(content: str | bytes, *, err: bool = False) -> None:
         if not err:  # a stderr failure cannot be reported; the exit code remains
             from lictor.runtime.os_text import os_reason
 
-            from .errors import Failure
+            from .errors import Failure, Silent
+
+            if isinstance(error, BrokenPipeError):  # a reader such as `head` has had enough
+                raise Silent from error
 
             raise Failure(f"Error writing to stdout: {os_reason(error)}") from error
 

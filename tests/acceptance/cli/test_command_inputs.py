@@ -586,10 +586,10 @@ def test_commands_handle_an_unwritable_stdout(recorded, check):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("version >&-", "Error writing to stdout: bad file descriptor"),
-        ("version >/dev/full", "Error writing to stdout: no space left on device"),
-        ("version", "Error writing to stdout: broken pipe"),
-        ("kv put k - <&-", "Error reading stdin: bad file descriptor"),
+        ("version >&-", "Error writing to stdout: bad file descriptor\n"),
+        ("version >/dev/full", "Error writing to stdout: no space left on device\n"),
+        ("version", ""),  # the pipe's reader has ended, as `head` does
+        ("kv put k - <&-", "Error reading stdin: bad file descriptor\n"),
     ],
 )
 def test_standard_streams_of_a_process(line, expected):
@@ -598,4 +598,4 @@ def test_standard_streams_of_a_process(line, expected):
     command = ["sh", "-c", f"{shlex.join(processes.lictor_command())} {line}"]
     done = subprocess.run(command, stdout=pipe, stderr=subprocess.PIPE, text=True, timeout=60)
     os.close(pipe)
-    assert (done.returncode, done.stderr) == (1, f"{expected}\n")
+    assert (done.returncode, done.stderr) == (1, expected)
