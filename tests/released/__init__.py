@@ -12,6 +12,12 @@ def recorded(kind):
     return {subject: set(details.split()) for subject, _, details in rows}
 
 
+def is_internal(subject):
+    """Whether a Python name is one that no further release may offer. Settings are not."""
+    is_setting = subject.startswith("lictor.registry.config:AgentConfig")
+    return subject.startswith(("lictor.registry", "lictor.cli.", "lictor.cli:")) and not is_setting
+
+
 def missing(released, current):
     """The subjects and details of ``released`` that ``current`` lacks."""
     lost = [subject for subject in released if subject not in current]

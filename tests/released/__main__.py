@@ -7,7 +7,7 @@ import subprocess
 import sys
 from tempfile import TemporaryDirectory
 
-from . import FOLDER, recorded
+from . import FOLDER, is_internal, recorded
 from .names import KINDS
 
 
@@ -24,7 +24,8 @@ def names_at(commit, kinds):
 def record(kind, added):
     names = recorded(kind)
     for subject, details in added.items():
-        names.setdefault(subject, set()).update(details)
+        if not is_internal(subject):
+            names.setdefault(subject, set()).update(details)
     lines = (f"{subject}\t{' '.join(sorted(names[subject]))}".rstrip() for subject in sorted(names))
     (FOLDER / f"{kind}.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
 

@@ -4,7 +4,7 @@ from importlib import import_module
 
 import pytest
 
-from released import missing, names, recorded
+from released import is_internal, missing, names, recorded
 
 PYTHON = recorded("python")
 
@@ -17,6 +17,12 @@ def test_released_python_names_and_their_parameters_exist(module):
     assert missing(released, names.described(imported, top_level)) == []
     if hasattr(imported, "__all__"):
         assert top_level <= set(names.offered_names(imported))
+
+
+def test_the_internal_packages_offer_no_new_name():
+    """An ``__all__``, or a module's name in the manual, offers names. Classes may gain members."""
+    new = (it for it in names.python() if is_internal(it) and it not in PYTHON)
+    assert [it for it in new if "." not in it.partition(":")[2]] == []
 
 
 @pytest.mark.parametrize("kind", [kind for kind in names.KINDS if kind != "python"])
