@@ -82,7 +82,12 @@ class Leader(Context):
         await self.cutover.begin(CutoverOptions(**options), SERVER)
 
     async def finish(self, **options):
-        """Run an attempt to its end, and return why it failed."""
+        """Run an attempt that must succeed."""
+        failure = await self.why_finish_fails(**options)
+        assert not failure, failure
+
+    async def why_finish_fails(self, **options):
+        """Run an attempt to its end, and return why it failed; empty if it succeeded."""
         await self.begin(**options)
         for _ in range(1000):
             await self.clock.sleep(0.1)

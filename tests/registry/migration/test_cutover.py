@@ -65,7 +65,7 @@ async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
         consul = leader.old
         consul.commit(*(SetKey(f"k/{n}", b"v" * (n % 3), 2**64 - 1) for n in range(2100)))
         consul.lock("job", 1, ttl="10s")
-        assert not await leader.finish()
+        await leader.finish()
         theirs, ours = consul.state, State.restored(leader.log.frames())
         assert ours.kv.rows == theirs.kv.rows
         assert ours.sessions.rows[uid(1)].create_index == theirs.sessions.rows[uid(1)].create_index
@@ -82,7 +82,7 @@ async def test_no_index_goes_back(world, *, consul_index):
     async with Leader(world) as leader:
         leader.old.index = consul_index
         leader.old.commit(SetKey("a/1", b""), SetKey("a/2", b""), DeleteKey("a/2"))
-        assert not await leader.finish()
+        await leader.finish()
         questions = [ReadKey("a/1"), ReadKey("a/2"), ListKeys("a/"), ListSessions()]
         indexes = [leader.log.answers.get(each).index for each in questions]
         assert min(indexes) > leader.old.index
@@ -95,7 +95,7 @@ async def test_the_history_begins_at_the_switch(world):
     async with Leader(world) as leader:
         leader.old.commit(SetKey("a", b"old"))
         before = leader.state.index
-        assert not await leader.finish()
+        await leader.finish()
         switched = leader.state.index
         leader.commit(SetKey("a", b"new"))
         back = partial(RollBackKeys, key="", recurse=True, expected=leader.state.index)
@@ -146,7 +146,7 @@ async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_
             consul.after_snapshot = lambda: leader.is_holding and consul.commit(end)
         else:
             consul.commit(end)
-        assert not await leader.finish()
+        await leader.finish()
         assert uid(1) not in leader.state.sessions.rows
         assert leader.can_lock("free")
         await leader.elect()
@@ -161,7 +161,7 @@ async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
     async with Leader(world) as leader:
         leader.old.lock("job", 1)
         leader.old.commit(DestroySession(uid(1)), SetKey("job", b"resets the lock index"))
-        assert not await leader.finish()
+        await leader.finish()
         leader.old.is_down = True
         await leader.clock.sleep(59)
         assert not leader.can_lock("job")
@@ -175,7 +175,7 @@ async def test_a_session_whose_host_has_just_died_ends_with_its_lock_delay(world
     async with Leader(world) as leader:
         leader.old.lock("job", 1)
         leader.commit(DeregisterEntity("host", check_id="serfHealth"))
-        assert not await leader.finish()
+        await leader.finish()
         assert not leader.state.sessions.rows
         assert not leader.state.kv.rows["job"].session
         assert leader.commit(lock("job", 2)) is False
@@ -187,13 +187,13 @@ async def test_direct_writes_that_do_not_stop_fail_the_attempt_and_leave_no_copy
         consul, numbers = leader.old, count()
         consul.lock("job", 1)
         consul.after_snapshot = lambda: consul.commit(SetKey("busy", b"%d" % next(numbers)))
-        assert "busy" in await leader.finish(force=True)
+        assert "busy" in await leader.why_finish_fails(force=True)
         await leader.clock.sleep(60)
         assert (leader.migration.phase, leader.holds) == ("mirroring", 1)
         assert not leader.state.kv.rows
         assert not leader.state.staged_sessions.rows
         consul.after_snapshot = lambda: None
-        assert not await leader.finish()
+        await leader.finish()
         assert leader.state.kv.rows == consul.state.kv.rows
 
 
@@ -202,7 +202,7 @@ async def test_the_hold_is_bounded(world):
     async with Leader(world) as leader:
         leader.catch_up = lambda: leader.clock.sleep(1000 * leader.is_holding)
         began = leader.clock.now()
-        assert "-max-hold" in await leader.finish(max_hold_seconds=3)
+        assert "-max-hold" in await leader.why_finish_fails(max_hold_seconds=3)
         assert 3 < leader.clock.now() - began < 3.5
 
 
@@ -250,7 +250,7 @@ async def test_a_host_that_swaps_back_during_the_hold_prevents_the_switch(world)
     async with Leader(world) as leader:
         consul = leader.old
         consul.after_snapshot = lambda: leader.is_holding and consul.members.update(c1=ALIVE)
-        assert "c1" in await leader.finish(force=True)
+        assert "c1" in await leader.why_finish_fails(force=True)
         with pytest.raises(Refused, match="c1"):
             await leader.begin(force=True)
 
@@ -268,7 +268,7 @@ async def test_a_damaged_snapshot_fails_the_attempt(world):
     async with Leader(world) as leader:
         whole = leader.old.archive()
         leader.old.archive = lambda: whole[:-20]
-        assert "snapshot" in await leader.finish(force=True)
+        assert "snapshot" in await leader.why_finish_fails(force=True)
 
 
 def stop_host(leader, name, **instances):
@@ -282,14 +282,14 @@ async def test_a_host_that_has_arrived_or_had_no_services_needs_no_force(world):
         stop_host(leader, "arrived", web="passing")
         alive = check("arrived", "serfHealth", status="passing")
         leader.commit(RegisterEntity(node("arrived"), checks=(alive,)))
-        assert not await leader.finish()
+        await leader.finish()
 
 
 @in_world()
 async def test_a_session_on_a_server_of_consul_prevents_even_a_forced_finish(world):
     async with Leader(world) as leader:
         leader.old.lock("job", 1, on="old", name="backup")
-        assert "backup" in await leader.finish(force=True)
+        assert "backup" in await leader.why_finish_fails(force=True)
         assert not leader.holds
         assert not leader.state.kv.rows
 
@@ -311,11 +311,11 @@ async def test_what_would_be_left_behind_is_named_and_needs_force(world, *, name
     async with Leader(world) as leader:
         leader.old.members.update(departed=LEFT)
         LEFT_BEHIND[name](leader)
-        failure = await leader.finish()
+        failure = await leader.why_finish_fails()
         assert name in failure
         assert "departed" not in failure
         assert not leader.holds
-        assert not await leader.finish(force=True)
+        await leader.finish(force=True)
 
 
 @in_world()
@@ -323,7 +323,7 @@ async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
     async with Leader(world) as leader:
         leader.old.records += [raw_key(b"a\x80"), raw_key(b"b\x80"), raw_key(b"b\x81", b"2nd")]
         leader.old.commit(SetKey("a\ufffd", b"valid"))
-        assert not await leader.finish(force=True)
+        await leader.finish(force=True)
         values = {key: entry.value for key, entry in leader.state.kv.rows.items()}
         assert values == {"a\ufffd": b"valid", "b\ufffd": b"raw"}
 
@@ -344,7 +344,7 @@ async def finish_with_locks_and_tokens(leader):
     consul.lock("released", 1)
     consul.lock("deleted", 2, behavior="delete")
     consul.records += [record(17, {"ModifyIndex": 1, "ExpirationTime": at}) for at in (None, "t")]
-    assert not await leader.finish()
+    await leader.finish()
 
 
 @in_world()
@@ -396,7 +396,7 @@ async def test_a_use_of_consul_after_the_switch_is_reported_by_every_leader(worl
 async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
     async with Leader(world) as leader:
         leader.old.lock("job", 1, ttl="15s")
-        assert not await leader.finish()
+        await leader.finish()
         await leader.clock.sleep(SCAN_INTERVAL + 5)
         assert not leader.problems
         await leader.clock.sleep(SCAN_INTERVAL + 5)
@@ -406,7 +406,7 @@ async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
 @in_world()
 async def test_the_findings_are_bounded(world):
     async with Leader(world) as leader:
-        assert not await leader.finish()
+        await leader.finish()
         leader.old.commit(*(SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
         await leader.clock.sleep(10)
         assert len(leader.migration.cutover.findings) == MAX_FINDINGS
@@ -427,7 +427,7 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
         consul.commit(SetKey("old", b""), DestroySession(uid(1)), DeleteTree("a/"))
         consul.state.kv.forget(consul.index)
         consul.records.append(tombstone("a/"))
-        assert not await leader.finish()
+        await leader.finish()
         assert not leader.migration.cutover.delayed
         consul.is_down = is_down
         leader.commit(SetKey("a/job", b"is created before it is locked"))
@@ -451,7 +451,7 @@ async def test_consul_is_asked_only_about_keys_under_a_deleted_prefix(world, *, 
     async with Leader(world) as leader:
         start_with_a_key(leader)
         leader.old.records += map(tombstone, [*deleted, "bé".encode()[:-1]])
-        assert not await leader.finish()
+        await leader.finish()
         delays = UnlistedDelays(leader)
         assert all(delays.unchecked(lock(f"{key}ob", 99)) for key in [*deleted, "bé"])
         assert not any(delays.unchecked(lock(key, 99)) for key in ("a/other", "new"))
@@ -470,7 +470,7 @@ async def test_a_lock_delay_outlasts_a_delete_of_all_keys(world, *, then, is_dow
         consul.state.kv.forget(consul.index)
         if then:  # the start, or a resync, follows the delete
             start_with_a_key(leader, **then)
-        assert not await leader.finish()
+        await leader.finish()
         consul.is_down = is_down
         await leader.clock.sleep(seconds - 1)
         delays = UnlistedDelays(leader)
@@ -494,10 +494,10 @@ UNREPLICATED = {
 async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, *, name, force):
     async with Leader(world) as leader:
         leader.old.records.append(UNREPLICATED[name])
-        assert name in await leader.finish()
+        assert name in await leader.why_finish_fails()
         if not force:
             amend(leader, known_losses=digests(read(UNREPLICATED[name])[0]))
-        assert not await leader.finish(force=force)
+        await leader.finish(force=force)
 
 
 @in_world()
@@ -513,7 +513,7 @@ async def test_a_wildcard_stays_narrow_and_needs_force_if_a_server_may_be_older(
         ):
             state.config_entries.put(read_entry(kind, fields), index=state.index)
         leader.commit(RegisterEntity(node("host"), service("billing")))
-        assert "billing" in await leader.finish()
+        assert "billing" in await leader.why_finish_fails()
         assert not gateway_services(View(leader.state), "in")
-        assert not await leader.finish(force=True)
+        await leader.finish(force=True)
         assert not gateway_services(View(leader.state), "in")
