@@ -70,7 +70,7 @@ def _fewer_prefixes(lost: list[str], kept: list[str]) -> bool:
 
 
 def _more_items(lost: Any, kept: Any) -> bool:
-    """For a list of what is allowed, which may be one text; an empty list is no restriction."""
+    """Whether the allow list ``kept`` allows more than ``lost``. An empty list allows all."""
     before, after = (
         set(each.replace(",", " ").split() if isinstance(each, str) else each)
         for each in (lost, kept)
@@ -123,7 +123,7 @@ _WIDENS: Final[dict[str, Callable[[Any, Any], bool]]] = {
 
 
 def drops_restriction(repeat: Repeat, lost: dict[str, Any], kept: dict[str, Any]) -> bool:
-    """Whether ``repeat`` does. ``lost`` is its decoded value, and ``kept`` the decoded file."""
+    """Whether a repeated key drops a restriction in its value ``lost``. ``kept`` is the file."""
     if folded((*repeat.parents, repeat.key)[0]) == "configentries":
         return _widens_entry(repeat)
     lost, kept = dict(lost), dict(kept)

@@ -39,7 +39,7 @@ class Name(str):
     """A key that knows where it was last given, and the earlier values that it has lost."""
 
     position = ""
-    """Such as ``line 2, column 1``; empty in JSON."""
+    """The key's position, such as ``line 2, column 1``; empty in JSON."""
     lost: tuple[Any, ...] = ()
 
 

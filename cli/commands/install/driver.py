@@ -79,7 +79,7 @@ def uninstall(*, dry_run: bool) -> None:
 
 
 def _retirement() -> str:
-    """Only a cluster that manages its hosts has given them credentials, and can remove them."""
+    """How to retire this host. Only a host with credentials from its cluster can be removed."""
     try:
         is_managed = survey(None).credentials is not None
     except (Failure, InvalidConfig, OSError):  # a broken configuration must not fail the removal

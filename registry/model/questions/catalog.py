@@ -103,7 +103,10 @@ class DumpNodes(Question, frozen=True, tag="DumpNodes"):
     """Every node with its services and checks. Value: a list of ``NodeDump``."""
 
     overview: bool = False
-    """Only names and statuses, all of which ``operator:read`` may see. Older servers ignore it."""
+    """Ask for only the names and statuses, which ``operator:read`` may see.
+
+    Older servers ignore this field.
+    """
 
 
 class DumpNode(Question, frozen=True, tag="DumpNode"):

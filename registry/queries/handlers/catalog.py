@@ -256,7 +256,7 @@ def dump_nodes(view: View, question: DumpNodes) -> list[NodeDump]:
 
 
 def _outline(dump: NodeDump) -> NodeDump:
-    """Only what the overview counts, and the names by which ACLs filter it."""
+    """``dump`` with only what the overview counts, and the names by which ACLs filter it."""
     services = tuple(bare_service(it.id, it.name) for it in metered(dump.services))
     checks = tuple(
         HealthCheck(

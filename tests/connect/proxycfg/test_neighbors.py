@@ -16,7 +16,7 @@ MAINTENANCE = {"CheckID": "_service_maintenance:db", "Status": "critical"}
 
 
 def snapshot_of(statuses=("passing", "passing"), routes=None, behind=(), **fields):
-    """That of ``web``, beside two containers of ``db`` whose declared port is 80."""
+    """The snapshot of ``web``, beside two containers of ``db`` whose declared port is 80."""
     fields = {"port": 80, "other_ports": (81,), "public": (82,)} | fields
     hosts = {"db-1": ONE, "db-2": TWO}
     containers = (

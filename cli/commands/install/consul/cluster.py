@@ -44,11 +44,11 @@ from .translation import quoted
 LEAVE_TIMEOUT: Final = 60.0
 PROBE_TIMEOUT: Final = 2.0
 SERVERS_PATIENCE: Final = 30
-"""Seconds."""
+"""Seconds that a client waits for Consul's servers to stop."""
 
 
 def connection() -> ConnectionSettings:
-    """As Consul's commands find it. Lictor's socket may already stand for the default address."""
+    """The agent's address and token as Consul's commands find them, without Lictor's socket."""
     return with_environment({}, {**os.environ, agent_socket.VARIABLE: ""})
 
 
@@ -162,7 +162,7 @@ def is_mirrored() -> bool:
 
 
 def phase() -> str:
-    """That of the migration, as the swapped agent knows it."""
+    """The phase of the live migration, as this host's Lictor agent knows it."""
     return str(_agent().get(MIGRATION).value()["Phase"])
 
 
@@ -218,7 +218,7 @@ def create_token(split: Split) -> None:
 
 
 def delete_token(split: Split) -> None:
-    """Delete that token and its policy."""
+    """Delete the agent token of the two temporary servers, and its policy."""
     if token := _token_of(split):
         for policy in token.get("Policies") or ():
             _agent().delete(f"/v1/acl/policy/{policy['ID']}")

@@ -51,7 +51,7 @@ from .record import (
 )
 
 _NO_NEWS = ("skipping ", "bootstrap_expect ")
-"""Consul skips those files too, and the move sets that number."""
+"""Warnings to leave out: Consul skips the same files, and the move sets ``bootstrap_expect``."""
 _LATER_FAILURE = (
     "If Lictor fails from now on, Consul stays stopped: other servers may have this one's state.",
     "Then correct the cause and run this command again. Or return to Consul: run "
@@ -249,7 +249,7 @@ def return_to_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> Non
 
 
 def _go_back(consul: Replaced, *, dry_run: bool, timeout: float) -> None:
-    """If Consul exits before it has met another agent, Lictor takes its place again."""
+    """Return to Consul. If Consul exits before it has met another agent, start Lictor again."""
     kept, before = way_back.kept_data(), _gossip_log(consul)
     try:
         _start_consul(consul, kept, dry_run=dry_run, timeout=timeout)

@@ -48,13 +48,13 @@ _AS_CLIENT: Final[dict[str, object]] = {"server": False, "auto_encrypt.allow_tls
 
 
 def properties(unit: str, *names: str) -> dict[str, str]:
-    """Those of ``systemctl show``."""
+    """The properties ``names`` of ``unit``, from ``systemctl show``."""
     shown = system.run("systemctl", "show", f"--property={','.join(names)}", unit)
     return dict(row.split("=", 1) for row in shown.splitlines())
 
 
 def consul_pid() -> int:
-    """That of Consul's agent; 0 if it does not run."""
+    """The process ID of Consul's agent; 0 if the agent does not run."""
     unit = properties(UNIT, "Id", "MainPID")
     return int(unit["MainPID"]) if unit["Id"] == UNIT else 0
 
@@ -78,10 +78,10 @@ class Running(NamedTuple):
     words: tuple[str, ...]
     flags: dict[str, Any]
     given: dict[str, Any]
-    """Its merged settings."""
+    """The agent's settings, merged from its files and flags."""
     config: AgentConfig
     key: str
-    """Its current gossip key, which only its data has; empty if there is none."""
+    """The agent's current gossip key, which only its data may have; empty if there is none."""
     own: dict[str, Any]
     """The settings in Lictor's folder, which override all others."""
     servers: dict[str, int]
@@ -134,7 +134,7 @@ def running_agent(pid: int, *, live: bool) -> Running:
 
 
 def inspect_consul(agent: Running, *, live: bool, accept_loss: bool) -> Replaced:
-    """What replaces ``agent``. Prints what will not carry over."""
+    """Build the record from which ``agent`` is replaced. Print what will not carry over."""
     shown = properties(UNIT, "DynamicUser", "User", "DropInPaths", "UnitFileState")
     if shown["DynamicUser"] == "yes":
         raise Failure(f"Error: {UNIT} has DynamicUser; give it a user of its own")
@@ -250,7 +250,7 @@ def _flags(program: str, words: list[str]) -> dict[str, Any]:
 
 
 def _own_files(drop_ins: list[str]) -> tuple[str, ...]:
-    """The drop-ins of a name also apply to the unit that has it as an alias."""
+    """Consul's unit files to move away, since they would apply to Lictor through the alias."""
     paths = [Path(it) for it in drop_ins if Path(it).parent.name == GUARD.parent.name]
     if foreign := [str(it) for it in paths if it.parent != GUARD.parent]:
         raise Failure(f"Error: {foreign[0]} would apply to Lictor; move it to {GUARD.parent}")
@@ -260,7 +260,7 @@ def _own_files(drop_ins: list[str]) -> tuple[str, ...]:
 
 
 def _move_settings(agent: Running, data_dir: Path) -> dict[str, object]:
-    """Consul's data has its members and its current gossip key, and Lictor's starts empty."""
+    """The settings that the move adds, such as the members and the key from Consul's data."""
     config = agent.config
     settings: dict[str, object] = {"data_dir": str(layout.DATA), "consul_data_dir": str(data_dir)}
     settings |= {"bootstrap": False, "bootstrap_expect": 0}
@@ -276,7 +276,7 @@ def _move_settings(agent: Running, data_dir: Path) -> dict[str, object]:
 
 
 def _rehearse(snapshot: bytes, config: AgentConfig, *, accept_loss: bool) -> State:
-    """Decide as the import will."""
+    """Import ``snapshot`` in memory, and refuse the move if the real import would refuse it."""
     try:
         _, state, losses = load(BytesIO(snapshot))
     except Damaged as error:

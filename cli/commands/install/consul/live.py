@@ -101,7 +101,7 @@ def _sides(split: Split) -> list[Side]:
 
 
 def _raft_folders(split: Split) -> tuple[Path, Path]:
-    """That of the first server, and its name while the agent is a client."""
+    """The Raft folder of Consul's original server, and its path while that agent is a client."""
     return Path(split.data_dir, "raft"), Path(split.data_dir, "raft.before-move")
 
 

@@ -1,6 +1,6 @@
 """Tries what an agent does at its start, beside a running Consul. ``rehearsal`` runs it in a unit.
 
-It reads a :class:`Probe` from standard input, prints each problem, and then exits with 1.
+The program reads a :class:`Probe` from standard input, prints each problem, and then exits with 1.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     paths: tuple[str, ...]
     fragments: tuple[str, ...]
     ports: frozenset[int]
-    """Consul listens on these, and frees them when it stops."""
+    """The ports on which Consul listens, and which it frees when it stops."""
     variables: frozenset[str]
     """The names in Consul's environment."""
 
@@ -63,7 +63,7 @@ def _written_files(config: AgentConfig) -> list[tuple[str, str]]:
 
 
 def main() -> int:
-    """The exit code. Without a problem, the output has warnings."""
+    """Run the probe, and return the exit code. With code 0, the printed lines are warnings."""
     probe = msgspec.json.decode(sys.stdin.buffer.read(), type=Probe)
     if found := list(problems(probe)):
         echo(*found)

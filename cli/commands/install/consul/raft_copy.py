@@ -35,7 +35,7 @@ PAUSED_COPY: Final = (
     '[ "$1" = 0 ] || { trap "kill -CONT $1" EXIT; trap exit HUP INT TERM; kill -STOP "$1"; }; '
     'cp -R "$2" "$3"'
 )
-"""The copy of a log that is being written could be torn. Setting the trap takes a shell."""
+"""A script that pauses a server while it copies the log, since the copy could else be torn."""
 
 
 def export_consul(consul: Replaced, *, pid: int = 0) -> bytes:

@@ -15,7 +15,7 @@ ALIAS: Final = UNITS / UNIT
 GUARD: Final = UNITS / f"{UNIT}.d/zz-lictor.conf"
 STOP_DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/zz-lictor-stop.conf")
 RECORD: Final = OPERATOR / "consul.json"
-"""Written before Consul stops, and removed after it has started again."""
+"""The :class:`Replaced` agent. Written before Consul stops, and removed once Consul is back."""
 SAVED_UNITS: Final = OPERATOR / "consul-unit"
 SNAPSHOT: Final = DATA / "consul.snap"
 LINK: Final = Path("/usr/local/bin/consul")
@@ -23,7 +23,7 @@ FLAGS: Final = "01-consul-flags"
 """The start of the names of the files that have the flags of Consul's unit."""
 
 MOVE: Final = Path("/etc/lictor-move")
-"""Exists from the first step of a live move to the last."""
+"""This folder exists from the first step of a live migration to the last."""
 SPLIT: Final = MOVE / "split.json"
 CLIENT_DROP_IN: Final = GUARD.with_name("zy-lictor-move.conf")
 UNTIL_FINISH: Final = "03-until-finish.hcl"
@@ -45,22 +45,22 @@ class Replaced(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, str]
     """The files for Lictor's folder, by name: Consul's flags, and what the move sets."""
     unit_lines: tuple[str, ...]
-    """The dependencies of its unit."""
+    """The dependencies of Consul's unit."""
     service_lines: tuple[str, ...]
-    """The user, environment and sandbox of its unit."""
+    """The user, environment and sandbox of Consul's unit."""
     own_files: tuple[str, ...]
-    """Its unit and drop-ins in /etc, which must make way for the alias."""
+    """Consul's unit and drop-ins in /etc, which must make way for the alias to Lictor's unit."""
     is_enabled: bool
     dependents: tuple[str, ...]
-    """The services that ran, and that name its unit."""
+    """The running services that wanted or required Consul's unit."""
     had_names: bool = True
-    """Whether the host's programs resolved its names."""
+    """Whether the host's programs resolved Consul's DNS names."""
     is_live: bool = False
-    """Whether it was swapped during a live migration."""
+    """Whether Consul's agent was replaced during a live migration."""
     is_finished: bool = False
-    """Whether that migration has finished, so that Consul must never return."""
+    """Whether the live migration has finished, so that Consul must never return."""
     needs_setcap: bool = False
-    """Whether its program had capabilities, and listened on a port that needs one."""
+    """Whether Consul's program had capabilities, and listened on a port that needs one."""
     license_variables: dict[str, str] = {}
     """The variables that give a server of Consul Enterprise its licence."""
 
@@ -76,9 +76,9 @@ class Split(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str
     dependents: tuple[str, ...]
     token: str
-    """The agent token of the two servers; empty without ACLs."""
+    """The agent token of the temporary servers, Consul's and Lictor's; empty without ACLs."""
     files: dict[str, str]
-    """Their settings and units, by path; none on a client's host."""
+    """The settings and units of the temporary servers, by path; none on a client's host."""
     drop_in: str
     start_flags: tuple[str, ...]
 
@@ -92,10 +92,10 @@ def paths_of_manual_swap() -> list[str]:
 
 
 def read_split() -> Split | None:
-    """That of this host, if it has one. Raises OSError."""
+    """Read this host's record of a live migration; ``None`` if none has begun. Raises OSError."""
     return msgspec.json.decode(SPLIT.read_bytes(), type=Split) if SPLIT.exists() else None
 
 
 def read_record() -> Replaced | None:
-    """That of this host, if it has one. Raises OSError."""
+    """Read the record of the Consul agent that this host has replaced, if any. Raises OSError."""
     return msgspec.json.decode(RECORD.read_bytes(), type=Replaced) if RECORD.exists() else None

@@ -36,7 +36,7 @@ _COMMAND: Final = re.compile(r"Exec(?!Paths)")
 _AUTOMATIC_VARIABLE: Final = re.compile(
     r"_|(OLD)?PWD|SHLVL|JOURNAL_STREAM|NOTIFY_SOCKET|\w+_DIRECTORY|WATCHDOG_.*"
 )
-"""A shell sets these, or systemd does for a setting that Lictor's unit has its own of."""
+"""The variables that a shell or systemd sets by itself, and that Lictor need not inherit."""
 
 
 def with_low_ports(consul: Replaced, config: AgentConfig) -> Replaced:

@@ -22,7 +22,7 @@ from .record import MOVE, Replaced
 
 LOOPBACK: Final = "127.0.0.1"
 GRPC_TLS_SINCE: Final = (1, 14)
-"""That version of Consul gives servers the port ``grpc_tls``. Older ones refuse the setting."""
+"""The first version of Consul with the port ``grpc_tls``. Older ones refuse the setting."""
 
 _HEADER: Final = "# Part of a live move. `lictor install` removes it afterwards.\n"
 _OF_THE_FIRST_AGENT: Final = re.compile(
@@ -32,34 +32,34 @@ _OF_THE_FIRST_AGENT: Final = re.compile(
 
 
 class Side(NamedTuple):
-    """One of the two servers. Its ports are the usual ones plus ``offset``."""
+    """A temporary server of Consul or of Lictor, whose ports are the usual ones plus ``offset``."""
 
     name: str
     offset: int
 
     @property
     def unit(self) -> str:
-        """The name of its unit."""
+        """The name of the server's unit."""
         return f"lictor-move-{self.name}.service"
 
     @property
     def data_dir(self) -> Path:
-        """Its data directory."""
+        """The server's data directory."""
         return Path(f"/var/lib/lictor-move-{self.name}")
 
     @property
     def config_file(self) -> Path:
-        """The file with all its settings."""
+        """The file with all the server's settings."""
         return MOVE / f"{self.name}.json"
 
     @property
     def http(self) -> str:
-        """Its HTTP address on this host."""
+        """The server's HTTP address on this host."""
         return f"{LOOPBACK}:{8500 + self.offset}"
 
     @property
     def gossip_port(self) -> int:
-        """That of the LAN pool."""
+        """The server's port for LAN gossip."""
         return 8301 + self.offset
 
     def join_addresses(self, hosts: Sequence[str]) -> list[str]:
@@ -80,7 +80,7 @@ def derived_key(consul_key: str) -> str:
 def consul_settings(
     given: Mapping[str, Any], config: AgentConfig, hosts: Sequence[str], version: tuple[int, ...]
 ) -> dict[str, Any]:
-    """Those of Consul's second server. Lictor's servers reach its API as agents reach its RPC."""
+    """The settings of Consul's second server. Its API gets the address and TLS of its RPC."""
     settings, rpc = _side_settings(CONSUL, given, config, hosts), config.tls.internal_rpc
     settings["retry_join"].append(Listen(config.advertise_lan, config.ports.serf_lan).text)
     if version >= GRPC_TLS_SINCE:
@@ -102,7 +102,7 @@ def consul_settings(
 def lictor_settings(
     given: Mapping[str, Any], config: AgentConfig, hosts: Sequence[str], *, management: str
 ) -> dict[str, Any]:
-    """Those of Lictor's server, which takes the token ``management`` before the import too."""
+    """The settings of Lictor's server, which accepts the token ``management`` before the import."""
     settings = _side_settings(LICTOR, given, config, hosts) | {"bootstrap_expect": len(hosts)}
     settings["ports"]["grpc_tls"] = -1
     if config.acl.enabled:
@@ -132,7 +132,7 @@ def _side_settings(
 def side_files(
     side: Side, settings: Mapping[str, Any], program: str, old: Replaced
 ) -> dict[str, str]:
-    """The settings and the unit of ``side``, by path. It runs as Consul's agent does."""
+    """The settings and the unit of ``side``, by path. The unit copies Consul's sandbox."""
     lines = (it for it in old.service_lines if not it.startswith(("RuntimeDirectory", "Exec")))
     unit = [
         "[Unit]",
@@ -158,7 +158,7 @@ def side_files(
 
 
 def client_drop_in(words: Sequence[str], config: AgentConfig, hosts: Sequence[str]) -> str:
-    """Starts Consul's agent as a client of the second servers. Of two flags, the later one wins."""
+    """The drop-in that makes Consul's agent a client. Its flags come last, and so override."""
     flags = [f"-retry-join={it}" for it in CONSUL.join_addresses(hosts)]
     if config.auto_encrypt.tls:  # it asks for its certificate before it gossips
         flags.append(f"-server-port={8300 + CONSUL.offset}")

@@ -15,10 +15,13 @@ _LIFECYCLE: Final = re.compile(
     r"(Exec(?!Paths)|Type|PIDFile|Notify|Restart|Kill|Send|Timeout|Success|Watchdog|StartLimit"
     r"|RemainAfterExit|Standard(Output|Error)|(State|Runtime)DirectoryMode|StateDirectory)\w*\s*="
 )
-"""The settings of a service that Lictor's unit has its own of."""
+"""The settings of Consul's unit that are dropped, because Lictor's unit has its own."""
 _HOOK: Final = re.compile(r"Exec(Condition|StartPre|StartPost|StopPost)\s*=\s*\S")
 _PREPARATION: Final = re.compile(r"ExecStartPre\s*=(?!\s*([-@:+!]*|\S*/)consul(\s|$))")
-"""Such a command may create a folder or fetch a secret. Consul's program may be removed."""
+"""An ``ExecStartPre`` that carries over, because it may create a folder or fetch a secret.
+
+One that runs ``consul`` is dropped, since that program may be uninstalled.
+"""
 
 
 def sections(unit: str) -> dict[str, list[str]]:

@@ -95,7 +95,7 @@ def require_return(consul: Replaced, *, accept_loss: bool) -> None:
 
 
 def plan_renewal(data_dir: str) -> Iterator[Change]:
-    """Lets a server start after more than a week. Its data is old on purpose."""
+    """Let Consul's server start on data that is more than a week old."""
     path = Path(data_dir, LAST_RUN)
 
     def renew(_: float) -> None:

@@ -1,7 +1,7 @@
 """Keeps one sidecar container for each labelled container.
 
-It has a thread of its own, never calls the agent, and goes on without a token or its folder, so
-that closing a port needs only the engine.
+This part of the sync has a thread of its own, never calls the agent, and goes on without a token or
+its folder. So closing a port needs only the engine.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ class _Change(NamedTuple):
 
 
 class Mesh:
-    """``connect`` gives another connection to the engine; ``now`` is a monotonic clock."""
+    """Starts and removes sidecars until they match the engine's list of containers.
+
+    ``connect`` gives another connection to the engine; ``now`` is a monotonic clock.
+    """
 
     def __init__(
         self,
@@ -186,7 +189,7 @@ class Mesh:
             self._images = {id_: it for id_, it in self._images.items() if id_ in used}
 
     def _apply(self, name: str, change: _Change) -> str:
-        """Return what has failed."""
+        """Remove and start the sidecar ``name``. Return the error's text; empty on success."""
         try:
             with closing(self._connect()) as engine:
                 if change.old is not None:

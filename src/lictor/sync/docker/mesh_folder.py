@@ -25,14 +25,14 @@ T = TypeVar("T")
 
 
 class Folder:
-    """Below ``directory``, which keeps the host's other users out."""
+    """The sidecars' files, in a folder below ``directory`` that other users cannot enter."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory.resolve() / "private/sidecars"
         self._disk = SystemDisk()
 
     def table(self) -> Table:
-        """The last one, also of an earlier process. It adds the addresses of former containers."""
+        """Read the last table that was written, which has the addresses of former containers."""
         return self._read(TABLE_FILE, Table) or Table()
 
     def images(self) -> dict[str, dict[str, str]]:
@@ -65,7 +65,7 @@ class Folder:
 
 
 def find_template(engine: Engine, image: str, agent_socket: Path, folder: Path) -> Template:
-    """``image`` is the flag, which may be empty. Raises SyncError."""
+    """Find the sidecars' image and mounts. ``image``, the flag, may be empty. Raises SyncError."""
     own = _own_container(engine)
     if own and not image:
         id_, name = own.image, own.config.image

@@ -28,7 +28,7 @@ class Gaps:
     def __init__(self, engine: Engine, wall: Callable[[], float]) -> None:
         self._engine, self._wall = engine, wall
         self._states: dict[tuple[str, ...], _Open | None] = {}
-        """By the start of a container. ``None`` once it is closed, since the rules then stay."""
+        """The state of each start of a container; ``None`` once its ports are closed for good."""
         self._unclaimed_since: dict[str, float] = {}
 
     def of(
@@ -37,7 +37,10 @@ class Gaps:
         sidecars: Mapping[str, Container],
         errors: Mapping[str, str],
     ) -> list[Gap]:
-        """The running ``sidecars``, and the ``errors`` that stop one, are by sidecar name."""
+        """The gaps of those ``containers`` whose ports are still open.
+
+        The running ``sidecars``, and the ``errors`` that stop one, are by sidecar name.
+        """
         now, gaps, states = self._wall(), [], {}
         for each in containers:
             name, start = each.name + SUFFIX, (each.id, *each.endpoints)
@@ -64,7 +67,7 @@ class Gaps:
         return [gap_of(listed[id_], cause) for id_, at in since.items() if now > at + CLOSE_TIME]
 
     def _output(self, sidecar: Container, now: float) -> str:
-        """A sidecar that cannot close the ports ends after :data:`LOG_TIME`."""
+        """The sidecar's log. One that outlives :data:`LOG_TIME` must have closed the ports."""
         if now > sidecar.created + 2 * LOG_TIME:
             return CLOSED
         log = self._engine.log(sidecar.id)

@@ -20,11 +20,11 @@ from .sidecar_settings import OTHER_PORTS, SIDECAR_PORT, Member, Settings
 
 _COMPOSE: Final = ("com.docker.compose.service", "com.docker.compose.config-hash")
 MAX_OTHER_PORTS: Final = 32
-"""Exposed ports that callers are told of. An image may expose a range of thousands."""
+"""How many exposed ports callers are told of. An image may expose a range of thousands."""
 
 
 def shared_network(container: Container) -> str:
-    """Why it can have no sidecar: the rules would close others' ports, and lend them its name."""
+    """Why a container in a shared network gets no sidecar: its rules would apply to others."""
     mode = container.host_config.network_mode
     if mode == "host" or "host" in container.networks:
         return "a container in the host's network cannot be in the mesh"
@@ -93,7 +93,7 @@ def _closed_ports(own: Mapping[str, str], public: Collection[Port]) -> tuple[int
 
 
 def _exposed_ports(config: Config) -> list[Port]:
-    """The TCP ports. The engine's list has none of a container in an internal network."""
+    """The exposed TCP ports. The engine's list omits them in an internal network."""
     ports = {*map(labels.parse_port, config.exposed_ports or ())} - {Port(SIDECAR_PORT)}
     return sorted(it for it in ports if it.protocol == "tcp")
 
@@ -101,7 +101,7 @@ def _exposed_ports(config: Config) -> list[Port]:
 def settings_of(
     container: Container, config: Config, own: Mapping[str, str], host_address: str
 ) -> Settings:
-    """``own`` is from :func:`own_labels`."""
+    """The settings of the sidecar of ``container``. ``own`` is from :func:`own_labels`."""
     public, for_host = public_ports(published_ports(container), own), _loopback_ports(container)
     wide = {*published_ports(container)} - {*map(Port, for_host)}
     is_job, address = container.compose("oneoff") == "True", container.addresses[0][1]

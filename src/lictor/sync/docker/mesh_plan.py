@@ -29,7 +29,7 @@ OWNER: Final = "external-docker-mesh"
 """A label of each sidecar, and a metadata key of its registration."""
 DIGEST: Final = "external-docker-mesh-digest"
 SUFFIX: Final = "-lictor-sidecar"
-"""The engine's unique names keep two syncs from giving one container two sidecars."""
+"""The end of a sidecar's name. Names are unique, so two syncs cannot both add a sidecar."""
 
 
 class Template(NamedTuple):
@@ -134,7 +134,7 @@ class Sidecars:
             self.settings[container.id] = Settings(container=container.id, public=found.public)
 
     def _places(self, before: Iterable[Place]) -> tuple[Place, ...]:
-        """Programs such as nginx keep an address, so it leads to its service until it is reused."""
+        """Each address with its service, also of former containers: nginx keeps calling those."""
         networks: set[str] = set()
         outside: set[tuple[str, str]] = set()
         inside: set[tuple[str, str]] = set()

@@ -37,7 +37,7 @@ class ProblemCheck:
         self._service, self._title = service, title
         self._sent = "", ""
         self.id = ""
-        """The ID under which it was last registered."""
+        """The ID under which the check was last registered."""
 
     def send(
         self, client: Client, id_: str, problems: list[Problem], *, is_registered: bool
@@ -55,7 +55,7 @@ class ProblemCheck:
 
 
 class MeshReport:
-    """The agent's side of ``mesh``."""
+    """Reports the status of ``mesh`` to the agent."""
 
     def __init__(self, client: Client, mesh: Mesh, now: Callable[[], float]) -> None:
         self._client, self.mesh, self._now = client, mesh, now
@@ -86,7 +86,9 @@ class MeshReport:
                 self._client.agent.update_check(self._check.id, "critical", output="Stopped.")
 
     def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
-        """``agent`` must be older than the mesh's status. Raises AgentError.
+        """Report and return all problems, and remove obsolete instances. Raises AgentError.
+
+        ``agent`` must have been read before the mesh's status.
 
         ``others`` are the problems outside the mesh, where a misspelled label leaves a container.
         """
@@ -124,6 +126,6 @@ class MeshReport:
             yield DOCKER_MESH_SERVICE
 
     def _update_check(self, agent: AgentState, owner: str, problems: list[Problem]) -> None:
-        """Until the engine has answered, the ``owner`` is unknown, and the ID has no suffix."""
+        """Send ``problems``. Until the engine has answered, the check's ID lacks ``owner``."""
         id_ = f"{DOCKER_MESH_SERVICE}-{owner}".rstrip("-")
         self._check.send(self._client, id_, problems, is_registered=id_ in agent.checks)

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct, field
 
 MODULE: Final = "lictor.run.container"
-"""The sidecar's program. Its argument is :class:`Settings`, as JSON."""
+"""The sidecar's program, whose argument is :class:`Settings`, as JSON."""
 AGENT_FOLDER: Final = "/run/agent"
 SYNC_FOLDER: Final = "/run/sync"
 """The sidecar's two mounts. They are folders, because a mounted file cannot be replaced."""
@@ -56,7 +56,7 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     protocol: str = ""
     port: int = 0
-    """The port of its instance in the catalog; 0 if it has none."""
+    """The port of the container's instance in the catalog; 0 if it has none."""
     is_undeclared: bool = False
     """Whether ``port`` is just the lowest of several, and so has no protocol and no check."""
     is_job: bool = False
@@ -74,7 +74,7 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     check_interval: float = 5.0
     networks: tuple[str, ...] = ()
     address: str = ""
-    """The container's own."""
+    """The container's own address."""
     advertised: tuple[str, int] = ("", 0)
     """Where the catalog lists the sidecar. An empty host stands for the agent's."""
     agent_socket: str = ""
@@ -87,7 +87,7 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def addresses(self) -> list[str]:
-        """The container's own, in all its networks."""
+        """The container's own addresses, in all its networks."""
         return [each.partition("/")[0] for each in self.interfaces] or [self.address]
 
     @property
@@ -107,10 +107,10 @@ class Place(Struct, frozen=True, order=True):
     network: str
     address: str
     port: int
-    """0 if the container has no declared port."""
+    """The container's declared port; 0 if it has none."""
     service: str
     proxy_id: str
-    """Empty once the container is gone."""
+    """The ID of the container's sidecar; empty once the container is gone."""
     is_hidden: bool = False
     """Whether a container outside the mesh has the address for now."""
 
@@ -121,12 +121,12 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     service: str
     proxy_id: str
     addresses: tuple[tuple[str, str], ...]
-    """Each after the ID of its network."""
+    """Pairs of a network's ID and the container's address in that network."""
     port: int = 0
-    """The declared one, if any."""
+    """The declared port; 0 if there is none."""
     is_balanced: bool = False
     other_ports: tuple[int, ...] = ()
-    """The further TCP ports that it exposes to the mesh."""
+    """The further TCP ports that the container exposes to the mesh."""
     public: tuple[int, ...] = ()
 
 
