@@ -100,6 +100,11 @@ class Election:
         self._pre_votes = {}
         self._was_candidate = False
 
+    def forget(self, member: int) -> None:
+        """Drop the votes of ``member``."""
+        self._votes.pop(member, None)
+        self._pre_votes.pop(member, None)
+
     # -- campaigning ---------------------------------------------------------------------------
 
     def campaign(self, role: Role, *, transfer: bool = False) -> None:
@@ -120,6 +125,7 @@ class Election:
         if transfer:
             self.transfer_term = term
         core.role = role
+        core.find_moved()
         last_index, last_term = core.log.last_index, core.log.last_term
         for member in core.configuration.all_voters:
             if member == core.id:
@@ -152,7 +158,7 @@ class Election:
         votes = self._pre_votes if is_pre else self._votes
         votes.setdefault(message.sender, not message.reject)  # V3
         configuration = core.configuration
-        result = vote_result(configuration.voters, configuration.outgoing, votes)
+        result = vote_result(configuration.voters, configuration.outgoing, votes, core.moved)
         if result is VoteResult.WON:
             if is_pre:
                 self.campaign(Role.CANDIDATE)

@@ -166,6 +166,7 @@ class Leadership:
         index = core.log.last_index + 1
         proposed = self.propose(EntryKind.CHANGE, [encode(changes)])
         self.pending_change = index
+        core.find_moved()
         return proposed
 
     def leave_joint(self, applied: int) -> None:
@@ -293,7 +294,7 @@ class Leadership:
         core = self._core
         configuration = core.configuration
         match = {member: progress.match for member, progress in self.progress.items()}
-        index = committed(configuration.voters, configuration.outgoing, match)
+        index = committed(configuration.voters, configuration.outgoing, match, core.moved)
         if index == EVERYTHING:
             return False
         index = min(index, match.get(core.id, index))  # D5
@@ -338,6 +339,12 @@ class Leadership:
             if member != core.id and (progress.active or progress.state is not ProgressState.PROBE)
         ]
         return min([index, *(each for each in has if each >= core.log.base_index)])
+
+    def forget(self, member: int) -> None:
+        """Drop what ``member`` has acknowledged, and compare its log anew."""
+        self.reads.forget(member)
+        if member in self.progress:
+            self.progress[member].forget(self._core.log.last_index)
 
     def unreachable(self, member: int) -> None:
         """Handle the loss of the messages to ``member``."""
@@ -420,6 +427,7 @@ class Leadership:
             me=core.id,
             voters=configuration.voters,
             outgoing=configuration.outgoing,
+            moved=core.moved,
         ):
             self._answer_read(read.context, read.index, read.origin)
 
@@ -435,7 +443,7 @@ class Leadership:
             if member != core.id:
                 progress.was_active, progress.active = progress.active, False
                 progress.inflights.end_period()
-        result = vote_result(configuration.voters, configuration.outgoing, votes)
+        result = vote_result(configuration.voters, configuration.outgoing, votes, core.moved)
         return result is VoteResult.WON
 
     def read_index(self, context: int, origin: int) -> None:

@@ -18,7 +18,7 @@ The core is deterministic for given inputs and rng. Members are visited in ascen
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import Any, ClassVar, TypeAlias
 
@@ -52,6 +52,7 @@ from .election import Election, Role
 from .follower import on_append, on_heartbeat, on_partial_message, on_snapshot
 from .leader import Leadership
 from .log import Log
+from .placement import moved_voters
 from .read_index import ReadState
 from .watermark import Watermark
 
@@ -104,6 +105,10 @@ class Core:
         self.configuration = configuration
         self.is_sole_voter = configuration.is_alone(self.id)
         """Whether this member alone is the quorum."""
+        self.addresses: Mapping[int, str] = {}
+        """The address that each member speaks from. Call :meth:`report_address` after a change."""
+        self.moved: frozenset[int] = frozenset()
+        """The voters whose address is not committed. Current on a candidate and on a leader."""
         self.latest_snapshot = latest_snapshot
         """The snapshot offered to followers that need compacted entries."""
         self._rng = rng
@@ -295,6 +300,19 @@ class Core:
         if self.leadership is not None:
             self.leadership.unreachable(member)
 
+    def report_address(self, member: int) -> None:
+        """Report that ``member`` speaks from another address than before."""
+        if member != self.id:  # M3 in placement.py
+            self.election.forget(member)
+            if self.leadership is not None:
+                self.leadership.forget(member)
+        self.find_moved()
+
+    def find_moved(self) -> frozenset[int]:
+        """Update ``moved``, and return it. This reads all unapplied entries."""
+        self.moved = moved_voters(self, self.addresses)
+        return self.moved
+
     def report_receiving(self) -> None:
         """Report that a message of ``term_leader`` is incomplete, and its bytes keep arriving."""
         if self.term_leader is not None and not self.conflict:
@@ -402,6 +420,8 @@ class Core:
         self.configuration = configuration
         self.is_sole_voter = configuration.is_alone(self.id)
         self.election.is_dismissed = False
+        if self.role is not Role.FOLLOWER:
+            self.find_moved()
         if self.leadership is not None:
             self.leadership.configuration_changed()
         return configuration

@@ -9,7 +9,7 @@ Source: Raft dissertation, section 6.4.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
 
@@ -55,18 +55,29 @@ class ReadRounds:
         return self._start_needed()
 
     def acknowledge(
-        self, member: int, number: int, *, me: int, voters: Sequence[int], outgoing: Sequence[int]
+        self,
+        member: int,
+        number: int,
+        *,
+        me: int,
+        voters: Sequence[int],
+        outgoing: Sequence[int],
+        moved: Collection[int] = (),
     ) -> list[PendingRead]:
         """Record the reply of ``member`` to round ``number``; return the reads that it confirms."""
         if number > self._acknowledged.get(member, 0):
             self._acknowledged[member] = min(number, self.round)
         self._acknowledged[me] = self.round
-        confirmed = min(committed(voters, outgoing, self._acknowledged), self.round)
+        confirmed = min(committed(voters, outgoing, self._acknowledged, moved), self.round)
         self.confirmed = max(self.confirmed, confirmed)
         ready = [read for read in self._pending if read.round <= self.confirmed]
         if ready:
             self._pending = self._pending[len(ready) :]
         return ready
+
+    def forget(self, member: int) -> None:
+        """Drop the replies of ``member``. The rounds that are confirmed stay so."""
+        self._acknowledged.pop(member, None)
 
     def start_next(self) -> bool:
         """Whether reads wait for a round that was not started, and none for an earlier one."""

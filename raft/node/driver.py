@@ -217,9 +217,10 @@ class Driver:
         header = await self._thread.run(lambda: self._storage.bootstrap(configuration))
         self.snapshots.adopt(header)
         self.applier.jump(header.index)
-        before = self.core.hard
+        before, addresses = self.core.hard, self.core.addresses
         self.core = core_of(self._config, bootstrapped(self.core.id, header), self._rng)
         self.core.inherit_vote(before)
+        self.core.addresses = addresses
         self.wakeup.set()
 
     def step(self, messages: Iterable[AnyMessage]) -> None:
@@ -240,6 +241,13 @@ class Driver:
         if not self.snapshots.is_fetched_by(member):
             self.core.report_snapshot(member, installed=False)  # the offer may be lost, too
         self.wakeup.set()
+
+    def readdressed(self, member: int) -> None:
+        """Report that ``member`` has another address. Its queued messages are from the former."""
+        self._inbox = deque(
+            it for it in self._inbox if it.sender != member or isinstance(it, InstallSnapshot)
+        )
+        self.core.report_address(member)
 
     def silence_of(self, member: int) -> float:
         """On the leader, seconds since the last message of ``member``."""

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
-from math import inf
 from typing import NoReturn
 
 import structlog
@@ -28,18 +27,10 @@ from lictor.raft.errors import (
 )
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import ChangeSet, Configuration
-from lictor.raft.messages import (
-    AnyMessage,
-    HardState,
-    PreVote,
-    PreVoteReply,
-    RequestVote,
-    RequestVoteReply,
-    SnapshotHeader,
-)
+from lictor.raft.messages import AnyMessage, HardState, SnapshotHeader
 from lictor.raft.storage.interfaces import ConflictStorage, Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
-from lictor.raft.transport.interfaces import AddressDispute, LocatingTransport, Transport
+from lictor.raft.transport.interfaces import LocatingTransport, Transport
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
@@ -60,17 +51,10 @@ MAX_DISK_WAIT = 0.25
 """Seconds of a follower's write after which a read that is not patient stops waiting for it."""
 INTRODUCED_LIMIT = 256
 """Addresses remembered besides those of the configuration; the oldest is evicted first."""
-ABSTENTION = 2.5
-"""Election timeouts after its first message for which a member that has moved does not vote.
-
-It may be a clone that lacks entries which its original has acknowledged. So the others get time to
-elect a leader without it.
-"""
 ENDING_TIME = 15.0
 """Seconds for which the former process of a sole voter that has moved may still answer."""
 ENDED_AFTER = 3
 """Unanswered probes in a row after which a former process that has answered counts as ended."""
-ELECTION_MESSAGES = (PreVote, PreVoteReply, RequestVote, RequestVoteReply)
 
 
 class Node:
@@ -101,7 +85,6 @@ class Node:
         )
         self._introduced: LRUMap[int, str] = LRUMap(INTRODUCED_LIMIT)
         """The current address of each member. The configuration has it only after a commit."""
-        self._abstains_until = inf if config.address else 0.0
         self._is_handing_over = False
         self._is_closed = False
         self._started: Driver | None = None
@@ -196,10 +179,12 @@ class Node:
         if self._is_closed and self._started is None:
             await thread.run(storage.close)
             raise RuntimeError("the raft node was closed before it had started")
+        core = core_of(config, recovered, rng)
+        core.addresses = self._introduced
         return Driver(
             config,
             self._runtime,
-            core_of(config, recovered, rng),
+            core,
             storage=storage,
             disk_bytes=disk_bytes,
             machine=self._machine,
@@ -468,18 +453,7 @@ class Node:
 
     def step(self, messages: Iterable[AnyMessage]) -> None:
         """Receive messages from peers, in order."""
-        if self._abstains_until:
-            messages = self._unless_abstaining(messages)
         self._driver.step(messages)
-
-    def _unless_abstaining(self, messages: Iterable[AnyMessage]) -> Iterable[AnyMessage]:
-        now, config = self._clock.now(), self._config
-        until = min(self._abstains_until, now + ABSTENTION * config.election_timeout)
-        if now >= until or self.configuration.address(self.node_id) in (None, config.address):
-            self._abstains_until = 0.0
-            return messages
-        self._abstains_until = until
-        return [each for each in messages if not isinstance(each, ELECTION_MESSAGES)]
 
     def refusal(self, member: int, cluster_id: int) -> str:
         """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not.
@@ -519,8 +493,11 @@ class Node:
         return self._introduced.get(member) or self.configuration.address(member)
 
     def introduce(self, member: int, address: str) -> None:
-        """Override the configured address of ``member``."""
+        """Override the configured address of ``member``. See :attr:`moved_voters`."""
+        is_other = self._started is not None and self.address_of(member) not in (None, address)
         self._introduced.put(member, address)
+        if is_other:
+            self._driver.readdressed(member)
 
     def locate(self, member: int, address: str) -> None:
         """Report that ``member`` may be at ``address``. Unlike :meth:`introduce`, it is checked."""
@@ -534,9 +511,14 @@ class Node:
         return await self._answers_elsewhere(self.node_id, address)
 
     @property
-    def address_dispute(self) -> AddressDispute | None:
-        """The refusal of a new address that this member now meets or gives."""
-        return self._transport.dispute if isinstance(self._transport, LocatingTransport) else None
+    def is_shut_out(self) -> bool:
+        """Whether a peer refuses this member, because it also answers at another address."""
+        return isinstance(self._transport, LocatingTransport) and self._transport.is_shut_out
+
+    @property
+    def moved_voters(self) -> frozenset[int]:
+        """The voters whose address is not committed. They count only in a quorum of all voters."""
+        return self._driver.core.find_moved()
 
     # -- status ----------------------------------------------------------------------------------
 

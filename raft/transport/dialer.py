@@ -26,11 +26,9 @@ PROBE: Final = "not "
 """Begins the address in a probe's handshake, whose sender is 0.
 
 A member that advertises the rest of that address refuses the probe: its host may answer at both its
-former and its present address. If the rest is from :func:`hearing`, a member refuses the probe
-while it hears that peer.
+former and its present address.
 """
 OWN_ADDRESS: Final = "that is its address"
-HEARS_PEER: Final = "it hears that member"
 
 OnFrames: TypeAlias = Callable[[Stream, Frames], None] | None
 
@@ -39,8 +37,6 @@ class Found(Enum):
     """What a probe for a member has found at an address."""
 
     MEMBER = auto()
-    WITNESS = auto()
-    """The member, which hears the peer that the probe named."""
     GONE = auto()
     """A closed port, another member, or the member itself at its new address."""
     REFUSAL = auto()
@@ -49,16 +45,10 @@ class Found(Enum):
 
 
 _FOUND_BY_REASON: Final = {
-    HEARS_PEER: Found.WITNESS,
     OWN_ADDRESS: Found.GONE,
     OTHER_MEMBER: Found.GONE,
     OTHER_CLUSTER: Found.GONE,
 }
-
-
-def hearing(peer: int, address: str) -> str:
-    """The text with which a probe asks whether a member hears ``peer`` at ``address``."""
-    return f"{peer:x}@{address}"
 
 
 class Dialer:

@@ -3,22 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from enum import Enum, auto
 from typing import Protocol, runtime_checkable
 
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import AnyMessage, SnapshotHeader
-
-
-class AddressDispute(Enum):
-    """Why a member's new address is not accepted."""
-
-    IS_CLONE = auto()
-    """A peer refuses this member, because the member has also answered at its former address."""
-    MAY_BE_CLONE = auto()
-    """A peer refuses this member, because a quorum with its original may be cut off."""
-    DOUBTS_PEER = auto()
-    """This member refuses a peer, because a quorum with the peer's original may be cut off."""
 
 
 class Receiver(Protocol):
@@ -104,8 +92,8 @@ class LocatingTransport(Transport, Protocol):
         """Whether another process answers as ``member`` at ``address``."""
 
     @property
-    def dispute(self) -> AddressDispute | None:
-        """The refusal of a new address that this member now meets or gives."""
+    def is_shut_out(self) -> bool:
+        """Whether a peer refuses this member, because it also answers at another address."""
 
 
 @runtime_checkable

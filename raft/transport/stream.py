@@ -165,11 +165,6 @@ class Stream(ProgressProtocol):
             self._arrival.leave()
         self._on_lost(self)
 
-    @property
-    def was_ended_by_peer(self) -> bool:
-        """Of a lost stream: whether the other host closed it, and did not merely fall silent."""
-        return not self.closed and (self.error is None or isinstance(self.error, ConnectionError))
-
     def check_address(self, address: str) -> None:
         """Raise Rejected if the port does not admit the peer at the ``address`` that it claims."""
         if self._arrival is not None and self._arrival.check_address is not None:

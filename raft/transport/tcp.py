@@ -29,7 +29,7 @@ from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from .dialer import HEARS_PEER, OWN_ADDRESS, PROBE, PROBE_TIMEOUT, Dialer, Found, hearing
+from .dialer import OWN_ADDRESS, PROBE, Dialer, Found
 from .frames import (
     MESSAGE,
     Control,
@@ -43,7 +43,7 @@ from .frames import (
     message_frame,
 )
 from .handshake import Handshake, Rejected
-from .interfaces import AddressDispute, ClusterMember, ConfiguredMember, Receiver
+from .interfaces import ClusterMember, ConfiguredMember, Receiver
 from .moves import Moves
 from .send_queue import SendQueue
 from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
@@ -163,23 +163,17 @@ class PeerTransport:
     def _own_id(self) -> int:
         return 0 if self._receiver is None else self._receiver.node_id
 
-    def _is_shut_out(self) -> bool:
-        return self._moves.is_shut_out(self._address)
-
     @property
-    def dispute(self) -> AddressDispute | None:
-        """The refusal of a new address that this member now meets or gives."""
-        return self._moves.dispute(self._address)
+    def is_shut_out(self) -> bool:
+        """Whether a peer refuses this member, because it also answers at another address."""
+        return bool(self._moves.refused_by) and self._moves.is_shut_out(self._address)
 
     async def answers_elsewhere(self, member: int, address: str) -> bool:
         """Whether another process answers as ``member`` at ``address``."""
         return await self._dialer.probe(member, address, self._address) is Found.MEMBER
 
     def locate(self, member: int, address: str) -> None:
-        """Connect to ``member``, at ``address`` if it has moved there.
-
-        The stream tells it our own address, and later shows whether its process has ended.
-        """
+        """Connect to ``member``, at ``address`` if it has moved there, and tell it our address."""
         held = self._address_of(member)
         if self._closed or member in self._locating:
             return
@@ -211,7 +205,6 @@ class PeerTransport:
         assert self._receiver is not None
         if (held := self._address_of(peer)) not in (None, address):
             log.info("member has moved", member=f"{peer:x}", previous=held, address=address)
-            self._moves.connected(peer)
         self._receiver.introduce(peer, address)
         for stream in list(self._established.get(peer, ())):
             if stream.address not in ("", address):
@@ -230,26 +223,11 @@ class PeerTransport:
         is_heard = any(each.address == address and each.read_at > began for each in streams)
         return Found.MEMBER if is_heard and found in (Found.NOTHING, Found.REFUSAL) else found
 
-    def _probe_refusal(self, other: str) -> str:
-        """Why this member refuses a probe that names ``other``; empty if it does not."""
-        if other == self._address:
-            return OWN_ADDRESS
-        since = self._clock.now() - PROBE_TIMEOUT
-        heard = (it for each in self._established.values() for it in each if it.read_at > since)
-        return HEARS_PEER if any(hearing(it.peer, it.address) == other for it in heard) else ""
-
-    def _note_end(self, peer: int, lost: Stream) -> None:
-        """A peer that runs also closes streams, such as that of a snapshot, but not all."""
-        link = self._links.get(peer)
-        has_stream = peer in self._established or (link is not None and link.stream is not None)
-        if lost.was_ended_by_peer and not has_stream:
-            self._moves.ended(peer)
-
     # -- sending -------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[AnyMessage]) -> None:
         """Queue ``messages``, in order per receiver. They may be lost; never raises."""
-        if self._closed or (self._moves.refused_by and self._is_shut_out()):
+        if self._closed or self.is_shut_out:
             return
         lost: dict[int, None] = {}
         for message in messages:
@@ -306,14 +284,12 @@ class PeerTransport:
         if stream is None:
             return False
         link.stream = stream
-        self._moves.connected(link.peer)
         for message in link.waiting:
             stream.send(message_frame(message))
         link.waiting.clear()
         link.has_messages.clear()
         await lost.wait()
         link.stream = None
-        self._note_end(link.peer, stream)
         if self._receiver is not None:
             self._receiver.unreachable(link.peer)
         return not refused.is_set()
@@ -334,13 +310,11 @@ class PeerTransport:
             stream = await self._dialer.open(address, opening, lost, on_frames)
         except Rejected as error:
             if error.reason is Reason.WRONG_IDENTITY:
-                self._moves.refused_by[peer] = str(error)
+                self._moves.refused_by.add(peer)
             return None
-        except OSError as error:
-            if isinstance(error, ConnectionRefusedError):
-                self._moves.ended(peer)
+        except OSError:
             return None
-        self._moves.refused_by.pop(peer, None)
+        self._moves.refused_by.discard(peer)
         if opening.version > 1 and self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
         return stream
@@ -365,7 +339,7 @@ class PeerTransport:
                     self._on_control(stream, decode_control(kind, payload))
             if messages and self._receiver is not None:
                 self._check_cluster(stream.peer, stream.cluster_id)
-                if not (self._moves.refused_by and self._is_shut_out()):
+                if not self.is_shut_out:
                     self._receiver.step(messages)
         except MalformedMessage as error:
             stream.refuse(Rejected(Reason.MALFORMED, str(error)))
@@ -393,8 +367,8 @@ class PeerTransport:
             stream.send(control_frame(answer))
             return
         if not hello.sender and hello.address.startswith(PROBE):
-            refusal = self._probe_refusal(hello.address.removeprefix(PROBE))
-            stream.send(control_frame(Refused(refusal) if refusal else answer))
+            is_own = hello.address == PROBE + self._address
+            stream.send(control_frame(Refused(OWN_ADDRESS) if is_own else answer))
             stream.close()
             return
         if answer.version == 1:  # it will name no cluster, and backs off only if refused now
@@ -427,7 +401,6 @@ class PeerTransport:
         stream.establish(hello.sender)
         if hello.address:
             self._settle(hello.sender, hello.address)
-        self._moves.connected(hello.sender)
         if hello.sender in self._links:
             self._links[hello.sender].reconnect_now.set()
         stream.send(control_frame(welcome))
@@ -461,7 +434,6 @@ class PeerTransport:
             streams.remove(stream)
             if not streams:
                 del self._established[stream.peer]
-            self._note_end(stream.peer, stream)
 
     # -- snapshots -----------------------------------------------------------------------------
 

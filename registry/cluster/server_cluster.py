@@ -294,7 +294,8 @@ class ServerCluster(Cluster):
             is_known=self._survey.is_known,
             is_reached=self._pool.is_reached,
             awaits_removal=self._awaits_removal(),
-            dispute=raft.address_dispute,
+            is_shut_out=raft.is_shut_out,
+            has_moved_voter=raft.leader_id is None and bool(raft.moved_voters),
         )
         return server_unready(state)
 

@@ -35,10 +35,9 @@ WITH_ACCESS: Final = (
     "To see why, read this agent's log, or ask it or a server with a token that has agent:read "
     "and node:read. If it has an acl.tokens.agent_recovery, that token works without a leader."
 )
-REFUSED_ADDRESS: Final = (
-    "If a server has a new address, the others refuse it while most servers are silent: "
-    "/v1/lictor/ready then says so. The remedy is in "
-    "docs/reference/membership.md#a-silent-majority."
+NEW_ADDRESS: Final = (
+    "A server at a new address gives the others no majority: /v1/lictor/ready then says so. "
+    "The remedy is in docs/reference/membership.md#a-silent-majority."
 )
 LAST_RESORT: Final = (
     "If a majority is lost for good, recover with peers.json (docs/guides/hosts.md)."
@@ -97,7 +96,7 @@ def _without_leader(facts: Facts, measured: dict[str, Measurements]) -> Finding:
             "the network."
         )
         fixes += [LAST_RESORT] if len(failed) >= len(alive) else []
-        fixes.append(REFUSED_ADDRESS)
+        fixes.append(NEW_ADDRESS)
     elif not fixes:
         fixes.append(
             "If a server is missing from gossip, start it and check the join addresses. "

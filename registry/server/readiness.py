@@ -7,8 +7,6 @@ from typing import Final
 import msgspec
 
 from lictor.raft.membership import Configuration
-from lictor.raft.transport.interfaces import AddressDispute
-from lictor.raft.transport.moves import REMEDY
 
 MAX_LAG: Final = 2.0
 """Seconds by which the state of a server that has caught up may be behind the leader's."""
@@ -16,8 +14,11 @@ AWAITS_REMOVAL: Final = "the dead server that it replaces is still a voter"
 IS_COPY: Final = (
     "it is a copy of a server that runs at another address; stop it, and empty its data"
 )
-MAY_BE_COPY: Final = f"its new address is refused while most servers are silent; {REMEDY}"
-REFUSES_MOVE: Final = f"it refuses a server's new address while most servers are silent; {REMEDY}"
+AWAITS_VOTERS: Final = (
+    "it knows no leader, and a server's new address counts only once the others have agreed to it; "
+    "start all servers, or restore the network; if a server is down for good, list all voters "
+    "with their present addresses in raft/peers.json"
+)
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,7 +35,9 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the other servers' gossip has it at its address."""
     is_reached: bool
     awaits_removal: bool
-    dispute: AddressDispute | None = None
+    is_shut_out: bool = False
+    has_moved_voter: bool = False
+    """Whether the address of a voter is not committed. It matters only without a leader."""
 
 
 def server_unready(state: ServerState) -> str:
@@ -44,9 +47,8 @@ def server_unready(state: ServerState) -> str:
     is_alone = configuration.all_voters == (state.raft_id,)
     is_recorded = configuration.address(state.raft_id) == state.address
     reasons = {
-        IS_COPY: state.dispute is AddressDispute.IS_CLONE,
-        MAY_BE_COPY: state.dispute is AddressDispute.MAY_BE_CLONE,
-        REFUSES_MOVE: state.dispute is AddressDispute.DOUBTS_PEER and not state.has_leader,
+        IS_COPY: state.is_shut_out,
+        AWAITS_VOTERS: state.has_moved_voter and not state.has_leader,
         "it knows no leader": not state.has_leader,
         "its storage is full or damaged": state.has_storage_fault,
         "it has not caught up with the leader": state.last_contact > MAX_LAG,

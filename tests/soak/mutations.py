@@ -102,8 +102,8 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "an election is won in one half of a joint configuration",
-        "results = (majority_vote(voters, votes), majority_vote(outgoing, votes))",
-        "results = (majority_vote(voters, votes),)",
+        "results = (majority_vote(voters, votes, moved), majority_vote(outgoing, votes, moved))",
+        "results = (majority_vote(voters, votes, moved),)",
         "core/test_quorum.py::test_agrees_with_the_given_case",
     ),
     fault(
@@ -173,9 +173,9 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "check-quorum ignores the outgoing voters",
-        "result = vote_result(configuration.voters, configuration.outgoing, votes)\n"
+        "result = vote_result(configuration.voters, configuration.outgoing, votes, core.moved)\n"
         "        return result is VoteResult.WON",
-        "result = vote_result(configuration.voters, (), votes)\n"
+        "result = vote_result(configuration.voters, (), votes, core.moved)\n"
         "        return result is VoteResult.WON",
         "core/test_faults.py::test_check_quorum_needs_both_halves_of_a_joint_configuration",
     ),
@@ -250,14 +250,14 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a joint commit ignores the outgoing voters",
-        "min(index, majority_committed(outgoing, acknowledged)) if outgoing else index",
+        "min(index, majority_committed(outgoing, acknowledged, moved)) if outgoing else index",
         "index",
         "core/test_quorum.py::test_agrees_with_the_given_case",
     ),
     fault(
         "learners count in the quorum",
-        "index = committed(configuration.voters, configuration.outgoing, match)",
-        "index = committed(tuple(sorted(match)), configuration.outgoing, match)",
+        "index = committed(configuration.voters, configuration.outgoing, match, core.moved)",
+        "index = committed(tuple(sorted(match)), configuration.outgoing, match, core.moved)",
         "core/test_interaction.py::test_replays_the_given_trace[confchange_disable_validation]",
     ),
     fault(

@@ -111,13 +111,13 @@ async def test_all_servers_may_restart_at_other_addresses_at_once(cluster, world
 
 
 @simulated(3)
-async def test_a_server_that_moves_restores_the_quorum_while_another_is_down(cluster):
+async def test_a_server_that_has_moved_counts_when_another_fails(cluster):
     await cluster.until_ready()
+    await cluster.move("s1")
+    await cluster.until_ready(within=FOLLOWS_WITHIN)
     cluster.world.vanish("s0")
     cluster.agents.pop("s0")
-    await cluster.move("s1")
-    await cluster.until_ready("s1", "s2", within=10.0)
-    assert await cluster.writes("s1")
+    await eventually(lambda: cluster.writes("s1"), within=10.0)
 
 
 @pytest.mark.parametrize("name", ["s0", "c"])

@@ -13,7 +13,7 @@ from lictor.daemon.hosts.former_address import CHECK_INTERVAL
 from lictor.daemon.supervision.start_errors import is_permanent
 from lictor.raft.errors import StorageError
 from lictor.registry.errors import InvalidConfig
-from lictor.registry.server.readiness import MAY_BE_COPY, REFUSES_MOVE
+from lictor.registry.server.readiness import AWAITS_VOTERS
 
 
 def separate(world, near, far):
@@ -56,16 +56,52 @@ async def test_a_server_that_starts_in_a_partition_admits_no_clone(
     assert await cluster.get(near[0], "/v1/kv/k?raw&consistent") == 1
 
 
+async def loses_no_write(cluster, world, near, far, written):
+    """Write on both sides of a partition, and find every acknowledged key after it has healed."""
+    await asyncio.sleep(5.0)
+    assert await cluster.writes(far, "far")
+    written = [*written, "far", *(["near"] if await cluster.writes(near, "near") else [])]
+    cluster.crash("copy")
+    world.heal()
+    await cluster.status(near, "PUT", f"/v1/agent/join/{world.host(far).address}")
+    await cluster.until_ready(within=120.0)
+    assert set(written) <= set(await cluster.get(near, "/v1/kv/?keys&consistent"))
+
+
 @simulated(3)
-async def test_a_server_that_ended_long_ago_may_run_again(cluster, world):
+async def test_a_server_that_was_seen_to_end_may_run_beyond_a_partition(cluster, world):
     await cluster.until_ready()
     await cluster.stop("s1")
     await asyncio.sleep(1.0)
     separate(world, ["s0", "copy"], ["s1", "s2"])
     await cluster.restart("s1")
-    await asyncio.sleep(60.0)
     await cluster.clone("s1", "copy")
-    await only_far_side_leads(cluster, ["s0", "copy"], ["s1", "s2"])
+    await loses_no_write(cluster, world, "s0", "s2", [])
+
+
+@simulated(3)
+async def test_an_original_may_reach_a_server_that_has_not_learned_of_its_clone(cluster, world):
+    await cluster.until_ready()
+    await cluster.stop("s2")
+    separate(world, ["s0", "copy"], ["s1"])
+    await cluster.clone("s1", "copy")
+    await asyncio.sleep(10.0)
+    written = ["early"] if await cluster.writes("s0", "early") else []
+    separate(world, ["s0", "copy"], ["s2"])
+    await cluster.restart("s2")
+    await loses_no_write(cluster, world, "s0", "s2", written)
+
+
+@simulated(3)
+async def test_a_replaced_original_gives_no_quorum_to_a_server_that_has_restarted(cluster, world):
+    await cluster.until_ready()
+    separate(world, ["s0", "s2", "copy"], ["s1"])
+    await cluster.clone("s1", "copy")
+    await cluster.until_ready("s0", "s2", "copy")
+    world.heal()
+    separate(world, ["s0", "copy"], ["s1", "s2"])
+    await cluster.restart("s2")
+    await only_far_side_leads(cluster, ["s1", "s2"], ["copy"])
 
 
 @simulated(3)
@@ -82,9 +118,7 @@ async def test_a_peer_that_still_hears_the_original_is_on_its_side(cluster, worl
 @pytest.mark.parametrize("remedy", ["another server", "peers.json"])
 @pytest.mark.parametrize("servers", [3, 5])
 @simulated()
-async def test_a_move_beside_a_silent_majority_waits_for_the_operator(
-    cluster, world, servers, remedy
-):
+async def test_a_server_that_moves_gives_no_majority_to_the_others(cluster, world, servers, remedy):
     await cluster.form(servers)
     await cluster.until_ready()
     assert await cluster.writes("s0")
@@ -96,13 +130,10 @@ async def test_a_move_beside_a_silent_majority_waits_for_the_operator(
     for name in (*down, "s0"):
         world.readdress(name)
         cluster.crash(name)
-    with capture_logs() as lines:
-        await cluster.start("s0")
-        await asyncio.sleep(20.0)
-    assert any("peers.json" in line.get("fix", "") for line in lines)
-    assert cluster.agents["s0"].host.unready() == MAY_BE_COPY
-    assert cluster.agents["s1"].host.unready() == REFUSES_MOVE
+    await cluster.start("s0")
+    await asyncio.sleep(20.0)
     for name in ("s0", "s1"):
+        assert cluster.agents[name].host.unready() == AWAITS_VOTERS
         checks = (await cluster.get(name, "/v1/lictor/doctor"))["Checks"]
         assert "membership.md#a-silent-majority" in str(checks)
 
