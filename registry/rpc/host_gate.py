@@ -182,8 +182,7 @@ class HostGate:
                 raise Rejected(
                     Reason.WRONG_IDENTITY,
                     f'the host "{host.name}" {ALREADY_RUNNING} {other}; '
-                    "a host that has moved is admitted shortly, "
-                    "and a copy needs a data directory of its own",
+                    "its new address is admitted as soon as it no longer answers there",
                 )
 
         return check

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from structlog.testing import capture_logs
 from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import NO_LEADER, simulated
@@ -331,8 +332,13 @@ async def test_an_enrolled_host_is_back_at_its_new_address(cluster, world, tmp_p
     world.readdress("db")
 
     began = world.now
-    moved = await start_enrolled(cluster, "db")
+    with capture_logs() as lines:
+        moved = await start_enrolled(cluster, "db")
+        for _ in range(20):  # some are refused, until gossip has the new address
+            await site.response("PUT", "/v1/kv/a", b"1", at="db")
+            await asyncio.sleep(0.1)
 
+    assert not [it for it in lines if it["log_level"] == "warning" and "copy" in str(it)]
     await until_followed(cluster, "db")
     await cluster.until_ready()
     assert (await site.response("PUT", "/v1/kv/a", b"1", at="db")).status == 200
