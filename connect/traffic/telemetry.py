@@ -21,6 +21,10 @@ from .paths import MAX_PATHS, PathCount
 
 REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a proxy."""
+FAILING_FOR: Final = 4.0
+"""Seconds for which an endpoint must fail before it is reported: a restart takes less."""
+FAILURE_MEMORY: Final = 90.0
+"""Seconds without a call after which a container's failing port is no longer reported."""
 PROXY_TTL: Final = 45.0
 """Seconds after its last report until a proxy is taken to have stopped."""
 
@@ -185,7 +189,7 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     """The instances that it has ejected, such as ``api at 10.0.0.5:21000``. Envoy reports none."""
     unreached: tuple[UnreachedInstance, ...] | None = None
     """Up to eight instances that it fails to reach. Absent if the proxy cannot tell, or if your
-    token may not read all services and nodes.
+    token may not read all services and nodes. Envoy lists only TCP calls to containers.
     """
     paths: tuple[PathCount, ...] = ()
     """The requests that a sidecar has received, by method and path, in up to 257 rows."""

@@ -117,8 +117,9 @@ class Feed:
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
         self.trust = ""
+        now = agent.runtime.clock.now
         self.observer: Observer = (
-            former.observer if former else Observer(has_routes=client.has_lease)
+            former.observer if former else Observer(has_routes=client.has_lease, now=now)
         )
         self.taps: TapSender = former.taps if former else TapSender(agent, self.observer.tap)
         self.taps.token = client.token

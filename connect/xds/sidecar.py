@@ -8,7 +8,12 @@ from dataclasses import replace
 from msgspec import structs
 
 from lictor.connect.proxycfg.settings import text
-from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT, TRANSPARENT, Snapshot
+from lictor.connect.proxycfg.snapshot import (
+    OUTBOUND_PORT,
+    TRANSPARENT,
+    Snapshot,
+    containers_by_host,
+)
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK
 from lictor.registry.config_entries.problems import MAX_HEADERS_KB
 
@@ -57,6 +62,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     untraced = replace(context, tracing=None, has_sampler=False) if context.has_sampler else context
     exposed = (untraced, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
     yield Part("expose", expose.exposed_paths, exposed)
+    if snapshot.container:
+        yield neighbors.containers_part(containers_by_host(snapshot))
     redirected = []
     for upstream in neighbors.with_other_ports(upstreams):
         name, settings = clusters.upstream_id(upstream), upstream.without_endpoints()

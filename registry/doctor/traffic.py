@@ -40,7 +40,7 @@ CONNECTIONS_DENIED: Final = (
     "container but the declared one. If the caller needs that, give the intention an Action."
 )
 
-NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies report no failed connections"
+NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies do not report all failed connections"
 
 
 def failing_edges(facts: Facts) -> Iterator[Finding]:
@@ -180,7 +180,11 @@ def unreached_instances(facts: Facts) -> Iterator[Finding]:
                 "Check the route and the firewalls between those hosts, and read that proxy's log.",
             )
     require_all_proxies(facts)
-    unseen = [f"{it.node}/{it.proxy_id}" for it in known(facts.proxies) if it.unreached is None]
+    unseen = [
+        f"{it.node}/{it.proxy_id}"
+        for it in known(facts.proxies)
+        if it.unreached is None or it.data_plane == "envoy"  # Envoy sees only containers' ports
+    ]
     if unseen and reads_catalog(facts.authorizer):
         raise Skipped(f"{first_names(unseen)}: {NO_PATHS}")
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
 from lictor.connect.proxy.ipc import StatsReport
@@ -17,13 +16,9 @@ from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import EJECTED, OPEN_REQUESTS, Report, Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxycfg.snapshot import Address, containers_by_host
+from lictor.connect.traffic.telemetry import FAILING_FOR, FAILURE_MEMORY
 
 from .outbound import Outbound
-
-LASTING: Final = 4.0
-"""Seconds for which an endpoint must fail before it is reported: a restart takes less."""
-IDLE: Final = 90.0
-"""Seconds without a call after which a container's failing port is no longer reported."""
 
 
 def stats_report(
@@ -61,9 +56,11 @@ def _unreached(
         for at in failures.keys() - {key[:2] for each in selectors for key in each.endpoints}:
             if at[0] not in hosts:
                 state.unreached.forget(at)
-            if at[0] not in hosts or failures[at].last < state.io.now - IDLE:
+            if at[0] not in hosts or failures[at].last < state.io.now - FAILURE_MEMORY:
                 del failures[at]
-    return tuple((*at, it.error) for at, it in failures.items() if it.last - it.since >= LASTING)
+    return tuple(
+        (*at, it.error) for at, it in failures.items() if it.last - it.since >= FAILING_FOR
+    )
 
 
 def _selectors(upstreams: Iterable[EndpointSelector | Upstreams]) -> Iterator[EndpointSelector]:

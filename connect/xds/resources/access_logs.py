@@ -198,7 +198,7 @@ def agent_logs(
 ) -> list[JSON]:
     """The logger that reports the traffic to ``service`` to the access log service.
 
-    ``redirected_to`` is the port of the listener for a container's other ports, if it logs those.
+    ``redirected_to`` is the port of the listener, if it logs a container's other or public ports.
     """
     if not client.reports_traffic:
         return []

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
+from typing import Final, cast
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT, Address, Cluster, Ejection, Upstream
-from lictor.connect.xds.resource import JSON, LISTENER, TYPE_PREFIX, Built, Definition
+from lictor.connect.xds.resource import JSON, LISTENER, TYPE_PREFIX, Built, Definition, Part
 
 from . import host_names, transparent
+from .access_logs import agent_logs, tcp_logs
 from .base import extension
 from .clusters import OTHER_PORTS, upstream_id
 from .context import Context
@@ -27,8 +28,25 @@ from .transparent import ORIGINAL_DESTINATION
 
 REFUSED: Final = "refused"
 """The filter chain without filters, whose connections Envoy closes."""
+PUBLIC_PORTS: Final = "public-ports"
+"""The filter chain that passes calls to the neighbors' public ports through, and logs them."""
 NEVER_PASSED_THROUGH: Final = r"(127|24\d|25\d)\..*|::1"
 """Loopback, where the listener itself is, and the virtual addresses."""
+
+
+def containers_part(by_host: Mapping[str, str]) -> Part:
+    """A part without resources, which has the proxy ID of each container by its addresses."""
+    return Part("containers", _no_resources, (by_host,))
+
+
+def containers_in(parts: Iterable[Part]) -> Mapping[str, str]:
+    """The argument of the :func:`containers_part` among ``parts``; empty without one."""
+    found = (each.arguments[0] for each in parts if each.build is _no_resources)
+    return cast("Mapping[str, str]", next(found, {}))
+
+
+def _no_resources(_: object) -> Built:
+    return ()
 
 
 def with_other_ports(upstreams: Iterable[Upstream]) -> Iterator[Upstream]:
@@ -65,8 +83,8 @@ def chain_suffixes(upstream: Upstream) -> list[str]:
 class _Chains:
     """The filter chains, and where addresses lead. The first has an address that several claim."""
 
-    def __init__(self, context: Context, added: Filters, outside: str) -> None:
-        self._context, self._added, self._outside = context, added, outside
+    def __init__(self, context: Context, added: Filters, public: str) -> None:
+        self._context, self._added, self._public = context, added, public
         self.by_name: dict[str, JSON] = {REFUSED: {}}
         self.by_port: dict[str, dict[int, str]] = defaultdict(dict)
         self.by_host: dict[str, str] = {}
@@ -79,7 +97,7 @@ class _Chains:
             for one in upstream.containers:
                 self.claim(one.hosts, name)
                 for host in map(canonical_host, one.hosts):
-                    public = dict.fromkeys(one.public, self._outside)
+                    public = dict.fromkeys(one.public, self._public)
                     self.by_port[host] = public | self.by_port[host]
         if hosts := upstream.virtual_addresses:
             self.claim(hosts, self._chain(upstream, "", hosts))
@@ -95,7 +113,7 @@ class _Chains:
 
     def _claim_port(self, at: Address, name: str) -> None:
         ports = self.by_port[canonical_host(at.host)]
-        if ports.get(at.port, self._outside) == self._outside:  # the declared port may be public
+        if ports.get(at.port, self._public) == self._public:  # the declared port may be public
             ports[at.port] = name
 
     def _chain(self, upstream: Upstream, at: str, hosts: Iterable[str]) -> str:
@@ -115,7 +133,7 @@ def outbound_listener(
     """The listener that the kernel redirects to, and the clusters that only it uses."""
     passthrough = not context.mesh.transparent_proxy.mesh_destinations_only
     outside = ORIGINAL_DESTINATION if passthrough else REFUSED
-    chains = _Chains(context, added, outside)
+    chains = _Chains(context, added, PUBLIC_PORTS if passthrough else REFUSED)
     named: dict[int, dict[str, Upstream]] = defaultdict(dict)
     for upstream in upstreams:
         chains.add(upstream)
@@ -142,10 +160,14 @@ def outbound_listener(
     config["filter_chain_matcher"] = _matcher(chains, by_name, _use(outside))
     if named:
         config |= host_names.inspection(list(named), transparent.RESTORE_DESTINATION)
-    if passthrough:  # added last, since a new connection epoch must not drain it
+    if passthrough:  # added last, since a new connection epoch must not drain them
         yield transparent.outside_cluster()
         filters = transparent.forwarding(context, outside, added)
         config["filter_chains"].append({"name": outside, "filters": filters})
+        reported = agent_logs(context.client, "outbound", "tcp", "*", port)
+        logs = tcp_logs(context.access_logs, reported, failures=True)
+        filters = transparent.forwarding(context, outside, added, **logs)
+        config["filter_chains"].append({"name": PUBLIC_PORTS, "filters": filters})
     yield Definition(LISTENER, config, closed if added.required else None)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from ipaddress import ip_network
-from typing import Final
+from typing import Any, Final
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import Address, Upstream
@@ -32,9 +32,9 @@ def prefix_ranges(networks: Iterable[str]) -> list[JSON]:
     return [{"address_prefix": str(one[0]), "prefix_len": one.prefixlen} for one in parsed]
 
 
-def forwarding(context: Context, cluster: str, added: Filters) -> list[JSON]:
+def forwarding(context: Context, cluster: str, added: Filters, **members: Any) -> list[JSON]:
     """The network filters that send a connection to an ``ORIGINAL_DST`` cluster."""
-    proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster)
+    proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster, **members)
     return [] if added.closed or added.http_only else [*added.network, proxy]
 
 

@@ -40,7 +40,8 @@ class Traffic:
     The service is the destination: the proxy's own if inbound, and an upstream if outbound.
     A gateway's listener has many: its log says ``*``, and each route is named after its service.
     At a terminating gateway, the SNI names the service. The log of a container's other ports has
-    the port of their listener in its direction, as in ``inbound@15006``.
+    the port of their listener in its direction, as in ``inbound@15006``. So has the log of the
+    calls to its neighbors' public ports, which are outside the mesh and make no edge.
     """
 
     def __init__(self, log_name: str) -> None:
@@ -218,6 +219,8 @@ class Traffic:
         if not source:
             return
         allowed = result != "denied"
+        if self._redirected_to:
+            observer.ports.note(common, is_connected=result == "ok")
         rule = ALLOWED if allowed else DENIED
         self.flows.note(source, service, now=wall, allowed=allowed, rule=rule)
         key: Key = (source, service, "inbound", "tcp", "", None)
@@ -238,6 +241,10 @@ class Traffic:
     def _outbound_connection(self, entry: Any, observer: Observer, now: float, wall: int) -> None:
         common = entry.common_properties
         kind, targets, target = common.access_log_type, observer.targets, None
+        if observer.ports.containers:
+            observer.ports.note(common, is_connected=kind == TcpUpstreamConnected)
+        if self._redirected_to:
+            return
         if observer.has_routes:
             tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
             target = targets.get(common.upstream_cluster)

@@ -12,7 +12,7 @@ from lictor.connect.intentions.flows import MAX_NAME
 from lictor.connect.proxy.access_log import timestamp
 from lictor.connect.proxy.tracing import TRACEPARENT, trace_id_of
 from lictor.connect.traffic.tap import CALLER_LEFT
-from lictor.connect.traffic.telemetry import MAX_ROUTE_LABEL
+from lictor.connect.traffic.telemetry import MAX_PROBLEM_LENGTH, MAX_ROUTE_LABEL
 from lictor.connect.xds.resources import route_labels
 from lictor.connect.xds.resources.access_logs import GRPC_STATUS, LABEL_TAG
 
@@ -105,6 +105,14 @@ def connection_reason(common: Any, result: str) -> str:
     flags = (field.name for field, _ in common.response_flags.ListFields())
     causes = filter(None, (*flags, common.upstream_transport_failure_reason[:MAX_DETAILS]))
     return ", ".join(causes).replace("_", " ")
+
+
+def connect_error(common: Any) -> str:
+    """Why a TCP proxy's last attempt to connect failed; empty if it made none, or connected."""
+    if connected(common) or not common.response_flags.upstream_connection_failure:
+        return ""
+    reason: str = common.upstream_transport_failure_reason[:MAX_PROBLEM_LENGTH].replace("_", " ")
+    return reason.rpartition("connect error: ")[2] or "connecting failed or timed out"
 
 
 def trace_id(entry: Any) -> str:

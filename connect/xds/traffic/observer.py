@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,10 +13,11 @@ from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import TapBuffer
 from lictor.connect.traffic.telemetry import MAX_NAME
 from lictor.connect.xds.resource import Part
-from lictor.connect.xds.resources import authorization, clusters, failover
+from lictor.connect.xds.resources import authorization, clusters, failover, neighbors
 from lictor.connect.xds.versions import Feature
 
 from .counters import Counters, Target
+from .failing_ports import FailingPorts
 from .target_drain import TargetDrainer
 
 MAX_FORMER_CLUSTERS: Final = 256
@@ -26,11 +27,12 @@ MAX_FORMER_CLUSTERS: Final = 256
 class Observer:
     """Shared by the access log streams of one proxy."""
 
-    def __init__(self, *, has_routes: bool = False) -> None:
+    def __init__(self, *, has_routes: bool = False, now: Callable[[], float] = float) -> None:
         self.has_routes = has_routes
         """Whether entries have routes and gRPC statuses; not in the filter chains of 0.2."""
         self.counters = Counters()
         self.paths = PathCounters()
+        self.ports = FailingPorts(now)
         self.tap = TapBuffer()
         self.drainer = TargetDrainer()
         self.service = ""
@@ -55,6 +57,7 @@ class Observer:
         self.is_enabled = all(each.client.reports_traffic for each in contexts)
         self.connects_early = any(it.client.version < Feature.CONNECT_MODE for it in contexts)
         self._policies, self._filters = {name: policy for _, name, policy in inbound}, {}
+        self.ports.containers = neighbors.containers_in(parts)
         if (upstreams := [each for _, each in outbound]) != self._upstreams:
             current = {name: target for each in upstreams for name, target in _targets(each)}
             former = [each for each in self.targets.items() if each[0] not in current]

@@ -81,6 +81,7 @@ async def _report_status(
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
             edges=counts.edges,
+            unreached=feed.observer.ports.lasting() or None,
             paths=feed.observer.paths.drain(),
             routes=counts.routes if feed.reports_traffic and feed.observer.has_routes else None,
             routes_truncated=counts.truncated,

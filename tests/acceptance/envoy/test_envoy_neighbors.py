@@ -76,7 +76,7 @@ def test_the_address_the_port_and_the_requested_name_choose(binary, monkeypatch)
     expected = {
         (CONTAINER, declared): f"upstream:cache@{CONTAINER}:{declared}",
         (CONTAINER, other): "upstream:cache@other-ports",
-        (CONTAINER, public): outside,
+        (CONTAINER, public): neighbors.PUBLIC_PORTS,
         (VIRTUAL, other): "upstream:cache",
         (RESERVED, declared): neighbors.REFUSED,
         (OUTSIDE, declared): outside,

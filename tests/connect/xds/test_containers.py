@@ -197,7 +197,7 @@ def test_a_change_of_containers_or_routes_changes_no_filter_chain(protocol, chan
 def test_the_listener_has_a_filter_chain_for_each_address_and_exposed_port():
     services = (api("http", name=f"s{it}", ports=(9000 + it, 9100 + it)) for it in range(15))
     found = resources(parts(upstreams=sum(services, ())))
-    assert len(chains(found)) == 2 + 15 * 6
+    assert len(chains(found)) == 3 + 15 * 6
 
 
 def test_calls_count_for_the_service_and_have_no_time_limit():
@@ -296,3 +296,32 @@ def test_a_new_restriction_closes_only_its_callers_connections(rule, is_closed):
         peers = [each[DENIED_PEERS] for each in layers if DENIED_PEERS in each]
         assert peers == (["10.0.0.1:5000>15006"] if is_closed and now == 1 else [])
     assert (found[LISTENER, INBOUND] != listener) == is_closed
+
+
+@pytest.mark.parametrize(
+    ("host", "flag", "times", "is_reported"),
+    [
+        ("10.0.0.1", "upstream_connection_failure", (0, 5, 6), True),
+        ("10.0.0.1", "upstream_connection_failure", (0, 1, 6), False),
+        ("10.0.0.1", "upstream_connection_failure", (0, 5, 100), False),
+        ("10.0.0.1", "upstream_overflow", (0, 5, 6), False),
+        ("10.0.0.9", "upstream_connection_failure", (0, 5, 6), False),
+    ],
+)
+@pytest.mark.parametrize(("log", "edges"), [("outbound:tcp:api", 1), ("outbound@15001:tcp:*", 0)])
+def test_a_containers_port_is_reported_while_it_keeps_failing(
+    host, flag, times, is_reported, log, edges
+):
+    """``times`` are those of two calls, and of the report."""
+    now, message = 0, StreamAccessLogsMessage()
+    observer = Observer(now=lambda: now)
+    observer.follow("connect-proxy", "db", parts(upstreams=api("tcp")))
+    address = {"socket_address": {"address": host, "port_value": 9000}}
+    common = {"upstream_remote_address": address, "response_flags": {flag: True}}
+    message.tcp_logs.log_entry.add(common_properties=common)
+    for now in times[:2]:
+        Traffic(log).add(message, observer, now=now, wall=now)
+    now = times[2]
+    found = [(it.proxy_id, it.port) for it in observer.ports.lasting()]
+    assert found == [("1", 9000)] * is_reported
+    assert len(observer.counters.drain(now=now).edges) == edges

@@ -1,0 +1,41 @@
+"""The ports of containers at which an Envoy's TCP connections keep failing. Sans-IO."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from lictor.connect.traffic.telemetry import (
+    FAILING_FOR,
+    FAILURE_MEMORY,
+    MAX_PROBLEMS,
+    UnreachedInstance,
+)
+from lictor.runtime.logs.path_failures import PathFailures
+
+from . import fields
+
+
+class FailingPorts:
+    """Fed by the entries of TCP access logs, of both directions."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self.containers: Mapping[str, str] = {}
+        """The proxy ID of each container, by its addresses."""
+        self._failures = PathFailures(now, memory=FAILURE_MEMORY)
+
+    def note(self, common: Any, *, is_connected: bool) -> None:
+        """Record how an attempt to connect has ended. ``common`` is an ``AccessLogCommon``."""
+        at = common.upstream_remote_address.socket_address
+        if is_connected:
+            self._failures.forget((at.address, at.port_value))
+        elif at.address in self.containers and (error := fields.connect_error(common)):
+            self._failures.note((at.address, at.port_value), error)
+
+    def lasting(self) -> tuple[UnreachedInstance, ...]:
+        """The ports for a report."""
+        return tuple(
+            UnreachedInstance(address=host, port=port, error=it.error, proxy_id=proxy_id)
+            for (host, port), it in sorted(self._failures.recent().items())
+            if it.last - it.since >= FAILING_FOR and (proxy_id := self.containers.get(host))
+        )[:MAX_PROBLEMS]
