@@ -59,6 +59,13 @@ except ConnectionRefusedError:
     print("refused")
 """
 """A load balancer's plain TCP check."""
+MISDIAL = """
+import contextlib, socket, sys, time
+for port in [9000, 9001] * 300:
+    with contextlib.suppress(OSError), socket.create_connection((sys.argv[1], port), 5) as call:
+        call.recv(1)
+    time.sleep(0.5)
+"""
 
 
 class ExampleStory(Story):
@@ -76,6 +83,7 @@ class ExampleStory(Story):
         try:
             self.deny()
             self.resolve()
+            self.name_failing_ports()
             self.check_stopped()
             self.start_impatient()
             self.lose_lictor()
@@ -110,16 +118,48 @@ class ExampleStory(Story):
             call = HOLD.replace('"redis"', repr(name)).removesuffix("redis.recv(1)\n")
             self.stack.execute("api", "python3", "-c", call)
 
+    def name_failing_ports(self) -> None:
+        """Both proxies report a port without a listener, and a port that a label closes."""
+        with self.steps("the doctor names the container and the port of a failed call"):
+            for own, other in (("tcp", "grpc"), ("grpc", "tcp")):
+                labels = f"mesh={own}", f"service={own}", "port=80", "closed=9001"
+                self.run(
+                    *("--detach", f"--name={PROJECT}-{own}"),
+                    *(f"--label=lictor.{each}" for each in labels),
+                    code=MISDIAL,
+                    words=[f"{PROJECT}-{other}"],
+                )
+            places = {
+                f"port {port} of the container {PROJECT}-{name} "
+                for port in (9000, 9001)
+                for name in ("tcp", "grpc")
+            }
+
+            def names_all() -> bool:
+                report = " ".join(self.doctor().split())
+                return all(each in report for each in places)
+
+            self.until("four findings", names_all, source=self.doctor)
+        remove_extras()
+
     def check_stopped(self) -> None:
-        """The caller's sidecar does not answer for a container that is gone."""
+        """The caller's sidecar does not answer for a container that is gone, with either proxy."""
         lookup = "import socket; print(socket.gethostbyname('redis'))"
         address = self.stack.execute("api", "python3", "-c", lookup).strip()
-        check = partial(self.stack.execute, "api", "python3", "-c", CHECK, address)
+        envoy = self.hold("--label=lictor.mesh=grpc", then="import time; time.sleep(300)")
+        checks = [
+            partial(docker, "exec", caller, "python3", "-c", CHECK, address)
+            for caller in (f"{PROJECT}-api-1", envoy)
+        ]
         with self.steps("a TCP check of a stopped container fails"):
-            expect(not check(), "a connection")
+            expect(not any(check() for check in checks), "a connection")
             self.stack.stop("redis")
-            self.until("a refusal", check, seconds=RETURN_SECONDS)
-        self.returns("redis is back", "start", "redis")
+            for check in checks:
+                self.until("a refusal", check, seconds=RETURN_SECONDS)
+        self.stack.compose("start", "redis")
+        self.until("no refusal", lambda: not any(it() for it in checks), seconds=RETURN_SECONDS)
+        remove_extras()
+        self.returns("redis is back", "ps")
 
     def start_impatient(self) -> None:
         """Its first call waits for its sidecar, whichever proxy that is."""
@@ -215,9 +255,9 @@ class ExampleStory(Story):
             found = self.run("--rm", code=SCAN, words=targets).split()
             expect(found == ["nginx:80"], f"only nginx:80, and not {found}")
 
-    def hold(self, *flags: str) -> str:
-        """A container that has a connection to Redis."""
-        id_ = self.run("--detach", *flags, code=HOLD).strip()
+    def hold(self, *flags: str, then: str = "redis.recv(1)") -> str:
+        """A container that connects to Redis. By default it ``then`` ends with that connection."""
+        id_ = self.run("--detach", *flags, code=HOLD.replace("redis.recv(1)", then)).strip()
         self.until("a connection", lambda: "connected" in docker("logs", id_))
         return id_
 

@@ -15,6 +15,7 @@ import lictor.process.structlog_import  # noqa: F401
 from lictor.client.errors import AgentError
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.admin import readiness
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.connect.sidecar.sidecar import is_connected, stop_on_signal
@@ -92,6 +93,16 @@ class Sidecar:
         self._builtin = None
         if not settings.needs_envoy:
             self._builtin = BuiltinProxy(agent, runtime, settings.proxy_id, sockets.outbound)
+        self._watcher = ConfigWatcher(
+            agent.http,
+            runtime.clock,
+            runtime.rng,
+            settings.proxy_id,
+            lambda _: None,
+            built_in=False,
+        )
+        """Tells the sidecar of an Envoy whether another instance answers for a former neighbor."""
+        self._has_lost_neighbor = asyncio.Event()
 
     def is_serving(self) -> bool:
         """Whether the proxy has loaded its configuration, and listens."""
@@ -127,7 +138,13 @@ class Sidecar:
                 await builtin.run(stopping)
             else:
                 start(keep_envoy(agent, clock, self._settings.proxy_id))
+                start(self._watch_upstreams())
                 await stopping.wait()
+
+    async def _watch_upstreams(self) -> None:
+        """The watches repeat those of the agent for Envoy, so they begin only when needed."""
+        await self._has_lost_neighbor.wait()
+        await self._watcher.run()
 
     def _snapshot(self) -> Snapshot | None:
         return self._builtin.feed.snapshot if self._builtin else None
@@ -145,7 +162,10 @@ class Sidecar:
                     self._builtin.feed.set_neighbors(neighbors)
                 else:
                     await self.instance.register_neighbors(neighbors)
-            for host in gone_hosts(own, table, self._snapshot()):
+                    if any(it.port and not it.proxy_id for it in table.places):
+                        self._has_lost_neighbor.set()
+            snapshot = self._watcher.snapshot if self._watcher.settled else self._snapshot()
+            for host in gone_hosts(own, table, snapshot):
                 refuse_calls(host)  # the proxy would accept them, and so pass a TCP check
             await self._clock.sleep(POLL_INTERVAL)
 
