@@ -36,7 +36,7 @@ class FormatStatus(Record, frozen=True, kw_only=True):
     supported: int
     """The newest format version that every server supports."""
     hold: bool
-    """Whether `Format` rises only when an operator releases the hold."""
+    """Whether `Format` rises only when an operator lifts the hold."""
     older_servers: tuple[str, ...]
     """The servers that are older than the leader, or whose version it does not know."""
 

@@ -25,7 +25,7 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
     "Copy this configuration to /etc/lictor, such as a host's folder from `lictor init`.",
 )
 @flag("-from-consul", BOOL, "Replace the running consul.service, with its settings and data.")
-@flag("-live", BOOL, "With -from-consul: take this host's next step in a move without a pause.")
+@flag("-live", BOOL, "With -from-consul: take this host's next step in a live migration.")
 @flag("-accept-loss", BOOL, "In a move from Consul: go on even if a loss could widen access.")
 @flag("-uninstall", BOOL, "Stop and remove the units. The data and the configuration stay.")
 @flag("-node", TEXT, "A new host's node name; by default the invitation's, or the host name.")

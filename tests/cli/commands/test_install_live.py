@@ -1,4 +1,4 @@
-"""The settings and units of a live move from Consul. ``soak.hosts.live_move`` runs them."""
+"""The settings and units of a live migration from Consul. ``soak.hosts.live_move`` runs them."""
 
 import json
 import shlex

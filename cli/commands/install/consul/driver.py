@@ -88,7 +88,7 @@ def _record(consul: Replaced) -> changes.Write:
 
 
 def _prepare(*, live: bool, accept_loss: bool, dry_run: bool, timeout: float) -> Replaced | None:
-    """Check the host, and split it for a live move. Returns Consul's agent if it can be swapped."""
+    """Check the host, and split it if ``live``. Return Consul's agent if it can be swapped."""
     split = read_split()
     if live and split and (rest := list(plan_split(split))):
         carry_out(rest, dry_run=dry_run, timeout=timeout)

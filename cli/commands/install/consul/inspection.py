@@ -85,7 +85,7 @@ class Running(NamedTuple):
     own: dict[str, Any]
     """The settings in Lictor's folder, which override all others."""
     servers: dict[str, int]
-    """For a live move, the gossip port at each address of a server."""
+    """For a live migration, the gossip port at each address of a server."""
 
 
 def running_agent(pid: int, *, live: bool) -> Running:
@@ -216,7 +216,7 @@ def manual_swap(paths: list[str]) -> Replaced:
 
 
 def lictor_key(agent: Running) -> str:
-    """The gossip key of Lictor's side in a live move."""
+    """The gossip key of Lictor's side in a live migration."""
     if key := agent.own.get("encrypt"):
         return str(key)
     if not agent.key:

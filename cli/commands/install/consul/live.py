@@ -1,4 +1,4 @@
-"""Plans a host's split for a live move, and its end. Functions raise Failure or ClientError.
+"""Plans a host's split for a live migration, and its end. Raises Failure or ClientError.
 
 Invariants
     I1  A server leaves only after its successor on this host votes.

@@ -66,7 +66,7 @@ class Replaced(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Split(msgspec.Struct, frozen=True, kw_only=True):
-    """A host that is prepared for a live move."""
+    """A host that is prepared for a live migration."""
 
     node: str
     gossip_address: str

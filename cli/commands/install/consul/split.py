@@ -1,4 +1,4 @@
-"""The settings and units of the servers that run on a host during a live move. Sans-IO.
+"""The settings and units of the servers that run on a host during a live migration. Sans-IO.
 
 Only a client agent can be swapped. So a second server of Consul takes over the vote, and the first
 starts again as a client. Lictor's server runs beside both, until the swapped agent can replace it.

@@ -34,7 +34,7 @@ async def read_format(request: Request) -> Reply[FormatStatus]:
     "PUT", "/v1/lictor/operator/format", acl="operator:write", audit=AUDIT_DENIED, body=FormatBody
 )
 async def change_format(request: Request) -> Reply[FormatStatus]:
-    """Hold the format so that an upgrade can be undone, or release the hold."""
+    """Hold the format so that an upgrade can be undone, or lift the hold."""
     check_datacenter(request.query, request.config.datacenter)
     body = await request.process_body(request.decode, FormatBody)
     change = ChangeFormat(body.hold, body.release, request.origin)
