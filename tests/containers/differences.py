@@ -63,8 +63,8 @@ ACCEPTED = (
     Accepted(
         Fact.MESH_CALLER,
         "no answer",
-        "refused",
-        "The address of a container that is gone is refused at once.",
+        "refused|reset|503",
+        "The address of a container that is gone is refused, once the sync has seen that.",
     ),
     Accepted(
         Fact.UNLABELLED_CALLER,

@@ -21,6 +21,7 @@ ANSWER = "the container at its port"
         (Fact.MESH_CALLER, ANSWER, "reset", True),
         (Fact.MESH_CALLER, ANSWER, f"another replica at its port or {ANSWER}", True),
         (Fact.MESH_CALLER, "the caller", "the fixed address", True),
+        (Fact.MESH_CALLER, "no answer", "refused or reset", False),
         (Fact.ENVOY_OR_IPV6, "the caller", "the fixed address", False),
         (Fact.ENVOY_OR_IPV6, "the caller", "127.0.0.1", True),
         (Fact.RESTART, "1 s", "15 s", False),
