@@ -11,15 +11,13 @@ from lictor.registry.model import failed_checks
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.records import (
     CRITICAL,
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
     NO_DEFINITION,
-    NO_PROXY,
     PASSING,
     SERF_HEALTH,
     HealthCheck,
     Node,
     NodeService,
+    bare_service,
 )
 from lictor.registry.state.store import State
 
@@ -157,11 +155,8 @@ def _is_gone(former: Node, member: Member, state: State) -> bool:
 
 
 def _server_service(member: Member) -> NodeService:
-    return NodeService(
-        id=SERVER_SERVICE,
-        name=SERVER_SERVICE,
-        tags=None,
-        address="",
+    return msgspec.structs.replace(
+        bare_service(SERVER_SERVICE, SERVER_SERVICE),
         meta={
             **member.grpc_ports,
             "non_voter": str(member.read_replica).lower(),
@@ -172,12 +167,6 @@ def _server_service(member: Member) -> NodeService:
             "version": member.version,
         },
         port=member.server_port,
-        weights=DEFAULT_WEIGHTS,
-        enable_tag_override=False,
-        proxy=NO_PROXY,
-        connect=NO_CONNECT,
-        create_index=0,
-        modify_index=0,
     )
 
 
