@@ -34,8 +34,8 @@ OWN_ADDRESSES: Final = "lictor_container_addresses"
 directly, which spares the catalog those writes."""
 
 
-class ServicePort(Struct, frozen=True):
-    """A port of a Kubernetes Service. Kubernetes, and not the catalog, chooses its pods."""
+class ProxyFrontend(Struct, frozen=True):
+    """A port of a Kubernetes Service, as one proxy reaches it. Kubernetes chooses its pods."""
 
     addresses: tuple[Address, ...]
     backends: tuple[tuple[str, str, int], ...]
@@ -55,7 +55,7 @@ class Neighbors(Struct, frozen=True):
     """By proxy ID."""
     containers: dict[str, tuple[Neighbor, ...]] = field(default_factory=dict)
     """The running containers, by service. A sidecar of 0.5.0 gives none."""
-    service_ports: dict[str, tuple[ServicePort, ...]] = field(default_factory=dict)
+    frontends: dict[str, tuple[ProxyFrontend, ...]] = field(default_factory=dict)
     """By the service of their pods."""
 
     @classmethod
@@ -90,8 +90,8 @@ class Neighbors(Struct, frozen=True):
             identity=identity if containers else "",
         )
         yield from parts
-        for front in self.service_ports.get(upstream.name, ()) if clusters else ():
-            yield _part_behind(front, upstream, identity)
+        for frontend in self.frontends.get(upstream.name, ()) if clusters else ():
+            yield _part_behind(frontend, upstream, identity)
         others = [each for each in containers if each.proxy_id != own_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
@@ -154,14 +154,16 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
     return _as_tcp(part, endpoints, identity)
 
 
-def _part_behind(front: ServicePort, whole: Upstream, identity: str) -> Upstream:
+def _part_behind(frontend: ProxyFrontend, whole: Upstream, identity: str) -> Upstream:
     """The calls to a Service's port. Routes apply only if it leads to the declared port."""
-    part = replace(_as_part(whole, str(front.addresses[0])), neighbor_addresses=front.addresses)
+    part = replace(
+        _as_part(whole, str(frontend.addresses[0])), neighbor_addresses=frontend.addresses
+    )
     endpoints = tuple(
         Endpoint(host=host, port=port, identity=identity, service_id=proxy_id)
-        for proxy_id, host, port in front.backends
+        for proxy_id, host, port in frontend.backends
     )
-    if not front.is_declared:
+    if not frontend.is_declared:
         return _as_tcp(part, endpoints, identity)
     if is_routed(whole):
         return part

@@ -7,7 +7,7 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.run.container.instance import neighbors_of
 from lictor.sync.docker.sidecar_settings import PodSettings, Settings
 from lictor.sync.objects import EndpointSlice, Pod, Service
-from lictor.sync.pods.table import LINGER, LingeringFronts, Plan
+from lictor.sync.pods.table import LINGER, LingeringFrontends, Plan
 
 
 def pod(number, name="web", namespace="shop", *, phase="Running", args=None, **settings):
@@ -40,7 +40,7 @@ def plan(pods, ready=(), unready=(), *, target=80, protocol="TCP", owners=(), **
 def dialed(found, caller=9):
     """Where the calls of the pod ``caller`` to the Service go; ``None`` for the node's proxy."""
     own = Settings(container=str(caller), name="web--shop", networks=("pods",))
-    for (port,) in neighbors_of(own, found.table).service_ports.values():
+    for (port,) in neighbors_of(own, found.table).frontends.values():
         assert port.addresses == (Address(host="10.96.0.1", port=8000),)
         return {f"{host.removeprefix('10.0.0.')}:{at}" for _, host, at in port.backends}
     return None
@@ -79,14 +79,17 @@ def test_a_service_leads_to_the_pods_that_kubernetes_chose(
     ],
 )
 def test_routes_apply_only_to_a_service_that_selects_every_instance(selector, second, has_routes):
-    (front,) = plan([pod(1), pod(2, **second)], [1], selector=selector).table.fronts
-    assert front.is_declared == has_routes
+    (frontend,) = plan([pod(1), pod(2, **second)], [1], selector=selector).table.frontends
+    assert frontend.is_declared == has_routes
 
 
 def test_the_last_pod_in_the_mesh_gets_calls_until_the_nodes_proxy_has_dropped_it():
     before, after = plan([pod(1)], [1]).table, plan([pod(1)], [7], [1]).table
-    fronts, steps = LingeringFronts(), [(before, 0), (after, 9), (after, 10), (after, 9 + LINGER)]
-    assert [fronts.applied(it, now=at) for it, at in steps] == [before, before, before, after]
+    frontends, steps = (
+        LingeringFrontends(),
+        [(before, 0), (after, 9), (after, 10), (after, 9 + LINGER)],
+    )
+    assert [frontends.applied(it, now=at) for it, at in steps] == [before, before, before, after]
 
 
 def test_session_affinity_gives_each_caller_one_pod():

@@ -23,7 +23,7 @@ from lictor.connect.proxycfg.neighbors import (
     NEIGHBORS,
     OWN_ADDRESSES,
     Neighbors,
-    ServicePort,
+    ProxyFrontend,
 )
 from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor, Snapshot
 from lictor.run.agent import AgentLink
@@ -39,7 +39,7 @@ from lictor.sync.docker.sidecar_settings import (
     DROPPED_UDP,
     OTHER_PORTS,
     SIDECAR_PORT,
-    Front,
+    Frontend,
     Settings,
     Table,
 )
@@ -74,27 +74,27 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
                 public=(*one.public, SIDECAR_PORT),
             )
             containers[one.service] += (neighbor,)
-    fronts: dict[str, tuple[ServicePort, ...]] = defaultdict(tuple)
-    for front in table.fronts:
-        fronts[front.service] += (_service_port(front, settings.proxy_id),)
-    return Neighbors(dict(services), sidecars, dict(containers), dict(fronts))
+    frontends: dict[str, tuple[ProxyFrontend, ...]] = defaultdict(tuple)
+    for frontend in table.frontends:
+        frontends[frontend.service] += (_for_proxy(frontend, settings.proxy_id),)
+    return Neighbors(dict(services), sidecars, dict(containers), dict(frontends))
 
 
-def _service_port(front: Front, own: str) -> ServicePort:
+def _for_proxy(frontend: Frontend, own: str) -> ProxyFrontend:
     """A port of a Kubernetes Service, as the sidecar with the proxy ID ``own`` calls it.
 
     Within its own pod, a sidecar can call only its public listener.
     """
-    backends = [it for it in front.backends if it[0] != own]
-    if len(backends) < len(front.backends):
-        if front.is_declared:
-            backends += [(own, it[1], SIDECAR_PORT) for it in front.backends if it[0] == own]
+    backends = [it for it in frontend.backends if it[0] != own]
+    if len(backends) < len(frontend.backends):
+        if frontend.is_declared:
+            backends += [(own, it[1], SIDECAR_PORT) for it in frontend.backends if it[0] == own]
         elif not backends:  # the node sends the call back through the pod's interface
-            backends = [(own, front.hosts[0], front.port)]
-    if front.is_sticky and backends:
+            backends = [(own, frontend.hosts[0], frontend.port)]
+    if frontend.is_sticky and backends:
         backends = [max(backends, key=lambda it: sha256(f"{own} {it[0]}".encode()).digest())]
-    addresses = tuple(Address(host=it, port=front.port) for it in front.hosts)
-    return ServicePort(addresses, tuple(backends), front.is_declared)
+    addresses = tuple(Address(host=it, port=frontend.port) for it in frontend.hosts)
+    return ProxyFrontend(addresses, tuple(backends), frontend.is_declared)
 
 
 def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> set[str]:

@@ -130,7 +130,7 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: tuple[int, ...] = ()
 
 
-class Front(Struct, frozen=True):
+class Frontend(Struct, frozen=True):
     """A port of a Kubernetes Service, whose pods are members of ``service``."""
 
     service: str
@@ -139,7 +139,7 @@ class Front(Struct, frozen=True):
     backends: tuple[tuple[str, str, int], ...]
     """The proxy ID of each ready pod, and the address and port that take mutual TLS."""
     is_declared: bool
-    """Whether the front leads to the declared port, and to all pods of ``service``."""
+    """Whether the frontend leads to the declared port, and to all pods of ``service``."""
     is_sticky: bool
 
 
@@ -150,6 +150,6 @@ class Table(Struct, frozen=True):
     failures: dict[str, str] = field(default_factory=dict)
     """Why a container must get no traffic, by its ID."""
     members: tuple[Member, ...] = ()
-    fronts: tuple[Front, ...] = ()
+    frontends: tuple[Frontend, ...] = ()
     names: dict[str, str] = field(default_factory=dict)
     """The service of each pod on this node, by the pod's UID."""

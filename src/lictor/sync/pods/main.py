@@ -29,7 +29,7 @@ from lictor.sync.startup import started
 from lictor.sync.term import Reporter, Tasks, log
 
 from .names import LABEL
-from .table import LingeringFronts, Plan
+from .table import LingeringFrontends, Plan
 
 WRITE: Final = "write the table of the pods"
 BATCH_WINDOW: Final = 0.1
@@ -79,7 +79,7 @@ class PodSync:
             follow(EndpointSlice),
             follow(Pod, field_selector=f"spec.nodeName={options.node}"),
         ]
-        self._written, self._fronts = b"", LingeringFronts()
+        self._written, self._frontends = b"", LingeringFrontends()
         self._problems: list[Problem] = []
         self._check = ProblemCheck(POD_MESH_SERVICE, "Pods know of each other")
         self._reporter = Reporter("catalog", tasks.health.metrics)
@@ -94,7 +94,7 @@ class PodSync:
     def _write(self) -> None:
         options, lists = self._options, None
         while lists is None or None in lists:
-            self._changed.wait(0 if self._fronts.gone else REPORT_INTERVAL)
+            self._changed.wait(0 if self._frontends.gone else REPORT_INTERVAL)
             self._tasks.pause(BATCH_WINDOW)
             self._changed.clear()
             lists = [each.objects() for each in self._informers]
@@ -103,7 +103,7 @@ class PodSync:
         gaps = [Problem(it.subject, it.reason) for it in plan.gaps(local)]
         self._problems = sorted(gaps) + sorted({*plan.problems})
         self._reporter.update(self._problems)
-        table = self._fronts.applied(plan.table, now=self._tasks.now())
+        table = self._frontends.applied(plan.table, now=self._tasks.now())
         if (content := msgspec.json.encode(table)) != self._written:
             try:
                 SystemDisk().write_atomic(options.path, content, mode=0o644)

@@ -21,7 +21,7 @@ from lictor.sync.docker.labels import MESH, PUBLIC
 from lictor.sync.docker.sidecar_settings import (
     POD_NETWORK,
     SIDECAR_PORT,
-    Front,
+    Frontend,
     Member,
     Settings,
     Table,
@@ -51,22 +51,22 @@ class _Backend(NamedTuple):
         return self.port in self.pod.public
 
 
-class LingeringFronts:
-    """Keeps a front after its last pod has left the mesh, while the node's proxy still picks it."""
+class LingeringFrontends:
+    """Keeps a frontend while the node's proxy may still pick its last pod in the mesh."""
 
     def __init__(self) -> None:
-        self._current: dict[object, Front] = {}
-        self.gone: dict[object, tuple[float, Front]] = {}
-        """Each front that lingers, with the time of its end."""
+        self._current: dict[object, Frontend] = {}
+        self.gone: dict[object, tuple[float, Frontend]] = {}
+        """Each frontend that lingers, with the time of its end."""
 
     def applied(self, table: Table, *, now: float) -> Table:
-        """``table`` with the fronts that it has lost within :data:`LINGER` seconds."""
-        before, self._current = self._current, {(it.hosts, it.port): it for it in table.fronts}
+        """``table`` with the frontends that it has lost within :data:`LINGER` seconds."""
+        before, self._current = self._current, {(it.hosts, it.port): it for it in table.frontends}
         gone = self.gone | {key: (now + LINGER, it) for key, it in before.items()}
         self.gone = {
             key: it for key, it in gone.items() if now < it[0] and key not in self._current
         }
-        return replace(table, fronts=(*table.fronts, *(it for _, it in self.gone.values())))
+        return replace(table, frontends=(*table.frontends, *(it for _, it in self.gone.values())))
 
 
 class Plan:
@@ -107,13 +107,15 @@ class Plan:
         for each in slices:
             key = each.metadata.namespace, each.metadata.labels.get(SERVICE_LABEL)
             by_service[key].append(each)
-        fronts = [
-            front
+        frontends = [
+            frontend
             for it in sorted(services, key=_name)
             for port in it.spec.ports
-            for front in self._front(it, port, by_service[it.metadata.namespace, it.metadata.name])
+            for frontend in self._frontend(
+                it, port, by_service[it.metadata.namespace, it.metadata.name]
+            )
         ]
-        self.table = Table((), failures, tuple(members.values()), tuple(fronts), names)
+        self.table = Table((), failures, tuple(members.values()), tuple(frontends), names)
 
     def gaps(self, local: Iterable[Pod]) -> Iterator[Gap]:
         """The pods among ``local`` that ask for the mesh, but have no sidecar."""
@@ -158,7 +160,9 @@ class Plan:
             if it.addresses and (it.node_name == self._node or not is_local)
         ]
 
-    def _front(self, service: Service, port: Port, slices: Sequence[EndpointSlice]) -> list[Front]:
+    def _frontend(
+        self, service: Service, port: Port, slices: Sequence[EndpointSlice]
+    ) -> list[Frontend]:
         """Nothing for a port that the node's own proxy should serve."""
         spec, endpoints = service.spec, self._endpoints(service, port, slices)
         meshed = [
@@ -191,7 +195,9 @@ class Plan:
         )
         is_declared = selects_all and all(it.is_declared for it in ready or meshed)
         return [
-            Front(name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP")
+            Frontend(
+                name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP"
+            )
         ]
 
     def _report_closed(self, service: Service, protocol: str, meshed: list[_Backend]) -> None:
