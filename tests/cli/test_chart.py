@@ -7,8 +7,8 @@ import msgspec
 import pytest
 import yaml
 
-from lictor import __version__, testing
-from lictor.cli.image.chart import access
+from lictor import __version__, phrases, testing
+from lictor.cli.image.chart import access, pod_tokens
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.registry.model.host_api import NewInvitation
@@ -77,3 +77,23 @@ def test_the_nodes_invitation_is_renewed_if_it_is_old_withdrawn_or_of_another_ca
     held = {"invitation-id": b"old ca", "invitation": b"held"}
     with closing(HTTPClient(ConnectionSettings(address=agent.address))) as client:
         assert access.ensure_invitation(client, {}, held, signer)["invitation"] == expected
+
+
+def test_only_the_tokens_of_pods_that_are_gone_are_deleted(agent, monkeypatch):
+    monkeypatch.setattr(pod_tokens, "time", lambda: 100)
+    pods = [
+        {"uid": "runs"},
+        {"uid": "stops", "deletionTimestamp": "1970-01-01T00:01:00Z"},
+        {"uid": "on-failed-node", "deletionTimestamp": "1970-01-01T00:00:30Z"},
+    ]
+    uids = "runs", "stops", "on-failed-node", "gone"
+    metas = {it: f': {{"pod-uid":"{it}"}}' for it in uids} | {"a": "", "b": ": {}", "c": ": 1"}
+    agent.answers["GET /v1/acl/tokens"] = msgspec.json.encode(
+        [{"AccessorID": key, "Description": phrases.LOGIN_TOKEN + it} for key, it in metas.items()]
+    )
+    deleted = []
+    for key in metas:
+        agent.answers[f"DELETE /v1/acl/token/{key}"] = lambda key=key: deleted.append(key) or True
+    with closing(HTTPClient(ConnectionSettings(address=agent.address))) as client:
+        pod_tokens.delete_orphaned_tokens(client, lambda: pods)
+    assert deleted == ["on-failed-node", "gone"]

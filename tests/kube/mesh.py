@@ -233,6 +233,14 @@ class MeshStory(Story):
             expect(not failed, f"no failed call: {failed[:20]}")
         with self.steps("the tokens of the former pods have ended"):
             expect(len(before) == 2 and not before & self.tokens(""), "no such token")
+        with self.steps("the token of a pod that cannot log out ends too"):
+            name, *_ = self.shop.pods("api")
+            others = self.tokens("") - (own := self.tokens(name))
+            kill_sidecar(self.shop, name, "SIGSTOP")
+            self.shop.kubectl("delete", "pod", name, "--force")
+            wait_for("the token's end", lambda: not own & self.tokens(name), seconds=SECONDS)
+            expect(bool(own) and others <= self.tokens(""), "the tokens of the other pods")
+            self.shop.kubectl("rollout", "status", "deployment/api")
 
     def call_host(self) -> None:
         """A program on a host calls a pod, and a pod calls that program."""
@@ -331,8 +339,8 @@ def inject(manifests: str) -> str:
     return run(LICTOR, "connect", "inject", "-", stdin=manifests, seconds=60)
 
 
-def kill_sidecar(namespace: Namespace, pod: str) -> None:
-    """With SIGKILL, which a container's first process takes only from outside."""
+def kill_sidecar(namespace: Namespace, pod: str, signal: str = "SIGKILL") -> None:
+    """A container's first process takes SIGKILL and SIGSTOP only from outside."""
     path = "{.status.initContainerStatuses[1].containerID}"
     id_ = namespace.kubectl("get", "pod", pod, f"--output=jsonpath={path}").rpartition("/")[2]
-    run("ctr", "task", "kill", "--signal=SIGKILL", id_, seconds=60)
+    run("ctr", "task", "kill", f"--signal={signal}", id_, seconds=60)

@@ -20,6 +20,7 @@ from lictor.registry.model.host_api import AgentCA
 from .access import ensure_invitation, ensure_login, ensure_token
 from .bootstrap import create_secrets, finish_bootstrap, mark_volumes
 from .namespace import API_SERVER, Secret
+from .pod_tokens import delete_orphaned_tokens, running_pods
 
 STATE: Final = Path("/run/lictor")
 """Has the token and the CA for commands in this pod, and the readiness probe's file."""
@@ -53,6 +54,7 @@ def run_round(wanted: Any) -> None:
         agents = Secret("lictor-agent")
         files = ensure_invitation(cluster, wanted["group"], agents.files, authority.signing_key_id)
         agents.write(files | {"cluster": management.files.get("cluster", b"")})
+        delete_orphaned_tokens(cluster, running_pods)
 
 
 def main(settings: Path) -> None:

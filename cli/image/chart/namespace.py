@@ -22,17 +22,21 @@ class Missing(Failure):
     """The object does not exist."""
 
 
-def request(method: str, path: str, body: object = None) -> Any:
-    """Call the API server with the pod's service account. Raises Failure or OSError."""
+def request(method: str, path: str, body: object = None, *, accept: str = "*/*") -> Any:
+    """Call the API server with the pod's service account. Raises Failure or OSError.
+
+    A relative ``path`` is in the pod's namespace.
+    """
     tls = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=True)
     add_trust_anchors(tls, (SERVICE_ACCOUNT / "ca.crt").read_bytes())
     namespace, token = ((SERVICE_ACCOUNT / it).read_text("ascii") for it in ("namespace", "token"))
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-    headers = {"Authorization": f"Bearer {token}", "Content-Type": kind}
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": kind, "Accept": accept}
     content = None if body is None else json.dumps(body)
+    target = path if path.startswith("/") else f"/api/v1/namespaces/{namespace}/{path}"
     with closing(HTTPSConnection(API_SERVER, context=tls, timeout=10)) as connection:
         try:
-            connection.request(method, f"/api/v1/namespaces/{namespace}/{path}", content, headers)
+            connection.request(method, target, content, headers)
             response = connection.getresponse()
             answer = json.load(response)
         except (HTTPException, OSError, ValueError) as error:

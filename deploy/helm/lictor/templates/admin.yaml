@@ -42,9 +42,13 @@ metadata: {name: lictor-admin}
 data:
   setup.json: {{ quote $settings }}
 ---
-apiVersion: v1
-kind: ServiceAccount
+{{ include "lictor.clusterAccount" (list . "lictor-admin") }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
 metadata: {name: lictor-admin}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [list]} # to delete the tokens of pods that are gone
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -27,7 +27,7 @@ from lictor.run.registration import register_again
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
 from lictor.sync.docker.sidecar_settings import PROBE_PORT, Settings
-from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER
+from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER, UID_META
 
 from .probes import Probes
 
@@ -48,7 +48,7 @@ async def _serve(own: Settings, sockets: Sockets, runtime: Runtime, stop: asynci
     plan = LoginPlan(
         method=AUTH_METHOD,
         bearer_token_file=f"{TOKEN_FOLDER}/token",
-        meta={"pod": os.environ["POD_NAME"]},
+        meta={"pod": os.environ["POD_NAME"], UID_META: os.environ["POD_UID"]},
     )
 
     async def name() -> str:

@@ -7,6 +7,8 @@ from typing import Final
 RULES: Final = "lictor-rules"
 SIDECAR: Final = "lictor-sidecar"
 """The two init containers. The last argument of each is the sidecar's settings, as JSON."""
+UID_META: Final = "pod-uid"
+"""The key in a login's metadata by which the chart finds the tokens of pods that are gone."""
 LABEL: Final = "lictor-mesh"
 """The label by which the sync selects the injected pods."""
 AUTH_METHOD: Final = "pods"
