@@ -3,7 +3,6 @@
 set -eu
 umask 077
 [ -s /data/management.token ] || cat /proc/sys/kernel/random/uuid >/data/management.token
-touch /run/lictor/sync.token # the sync closes ports before it has a token
 
 cat >/data/mesh.hcl <<END
 node_name                = "lictor"
@@ -50,22 +49,44 @@ if [ -n "${LICTOR_NET:-}" ] && grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:spa
 a browser's token: give the network admin-lictor IPv6 too"
 fi
 
-policy() {
-    lictor acl policy create -name="$1" -rules="$2 node_prefix \"\" { policy = \"read\" }" ||
-        lictor acl policy read -name="$1"
-}
-
-# The sync's token comes first, since the applications' calls wait for it.
+# One process creates the tokens, and the sync's comes first: the applications' calls wait for it.
 create_tokens() {
-    policy docker-mesh 'service_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }' &&
-        token=$(lictor acl token create -description="Docker sync" -policy-name=docker-mesh) &&
-        echo "$token" | sed -n 's/^SecretID: *//p' >/run/lictor/sync.token &&
-        policy discovery 'service_prefix "" { policy = "read" }' &&
-        lictor acl token update -accessor-id=anonymous -append-policy-name=discovery
+    python3 - <<'END'
+import time
+from pathlib import Path
+
+from lictor.client import AgentError, Client
+
+http = Client("unix:///run/lictor/socket.http", token_file="/data/management.token").http
+
+def policy(name, rules):
+    if all(it["Name"] != name for it in http.get("/v1/acl/policies").value()):
+        rules += ' node_prefix "" { policy = "read" }'
+        http.put("/v1/acl/policy", body={"Name": name, "Rules": rules})
+    return {"Name": name}
+
+while True:
+    try:
+        own = policy("docker-mesh", 'service_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }')
+        break
+    except AgentError:  # the agent is starting, and logs why it cannot
+        time.sleep(0.05)
+secret = Path("/run/lictor/sync.token").read_text().strip()
+http.put("/v1/acl/token", body={"Description": "Docker sync", "SecretID": secret, "Policies": [own]})
+path = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
+anonymous = http.get(path).value()
+anonymous["Policies"] = [*(anonymous.get("Policies") or ()), policy("discovery", 'service_prefix "" { policy = "read" }')]
+http.put(path, body=anonymous)
+END
 }
 
-{ [ -e /data/configured ] && [ -s /run/lictor/sync.token ]; } || {
-    until [ -S /run/lictor/socket.http ] && create_tokens >/dev/null; do sleep 0.2; done
-    touch /data/configured
-} &
+if [ ! -e /data/configured ] || [ ! -s /run/lictor/sync.token ]; then
+    rm -f /data/configured
+    new_secret() { cat /proc/sys/kernel/random/uuid >/run/lictor/sync.token; }
+    new_secret # now, so that the sidecars have it by the time that it is valid
+    {
+        until create_tokens; do sleep 1 && new_secret; done
+        touch /data/configured
+    } &
+fi
 exec lictor agent -data-dir=/data/agent -config-file=/data/mesh.hcl -config-dir=/consul/config
