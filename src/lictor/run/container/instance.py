@@ -16,6 +16,7 @@ import msgspec
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
+from lictor.connect.firewall.connections import LISTENING, tcp_sockets
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.proxycfg.neighbors import (
     INBOUND_PORT,
@@ -32,7 +33,7 @@ from lictor.run.health import Health, Result, probe
 from lictor.run.options import RunFailed
 from lictor.run.protocol import Declaration
 from lictor.run.registration import TTL, report_health
-from lictor.run.sockets import is_listening, listening_hosts
+from lictor.run.sockets import is_listening
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
 from lictor.sync.docker.sidecar_settings import (
@@ -111,6 +112,12 @@ def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> s
     used = {it.address for it in places if it.is_hidden or (it.port and it.service not in empty)}
     used |= {address for it in table.members for _, address in it.addresses}
     return {it.address for it in places} - used
+
+
+def listening_hosts(port: int) -> list[str]:
+    """The addresses with a listener on ``port``. ``/proc/net/tcp`` would take 10 ms to read."""
+    found = (it.addresses[0] for it in tcp_sockets(LISTENING) if it.port == port)
+    return sorted({str(ip_address(it)) for it in found})
 
 
 def application_host(listening: list[str], own: str) -> str:
