@@ -1,91 +1,219 @@
-"""The gap, the time until traffic, and the memory of the sidecars of labelled containers.
+"""How much later a shop of eleven containers serves in the mesh, and the mesh's memory.
 
-Run it with ``make compose-test ARGS="--own --only bench"``, which provides the engine.
+``make compose-test ARGS="--own --only bench"`` provides an engine, and builds the image. To compare
+images on a running engine, name them: ``PYTHONPATH=tests python -m bench.docker_mesh old lictor``.
 """
 
-import socket
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
 import time
-from contextlib import closing
+from collections import defaultdict
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
+from http.client import HTTPException
+from pathlib import Path
 from statistics import median
+from urllib.request import ProxyHandler, build_opener
 
-from containers.example import OWN_SUBNET, ExampleStory, remove_extras
-from containers.labels import docker
-from containers.stack import PROJECT
+from containers.shell import run
 from docker import APIClient
 from docker.utils import kwargs_from_env
 from support.polling import attempts
+from support.processes import REPOSITORY
 
-COUNT = 20
-SERVER = """
-import time; print(time.time(), flush=True)
-import socket
+from lictor.sync.docker.mesh_plan import SUFFIX
+from lictor.sync.docker.sidecar_settings import CLOSED
+
+ROUNDS = 5
+PROJECT = "lictor-bench"
+PORT = 18080
+SETTLE_TIME = 5
+STORES = "db", "cache", "queue"
+CALLS = {
+    "web": ["catalog", "cart", "orders"],
+    "catalog": ["db", "cache"],
+    "cart": ["cache"],
+    "orders": ["users", "payments", "shipping", "db"],
+    "users": ["db"],
+    "payments": ["queue"],
+    "shipping": ["queue"],
+}
+"""The services between nginx and the stores. Each answers 200 only if all that it calls do."""
+SERVER = f"""
+import socket, sys, threading
+def answers(host):
+    is_store = host in {STORES}
+    with socket.create_connection((host, 6379 if is_store else 80), 30) as link:
+        link.sendall(b"PING\\r\\n" if is_store else b"GET / HTTP/1.1\\r\\nHost: shop\\r\\n\\r\\n")
+        return link.recv(4096).startswith((b"+PONG", b"HTTP/1.1 200"))
+def serve(one):
+    with one:
+        while one.recv(4096):
+            try:
+                status = 200 if all(map(answers, sys.argv[1:])) else 503
+            except OSError:
+                status = 503
+            one.sendall(b"HTTP/1.1 %d -\\r\\nContent-Length: 0\\r\\n\\r\\n" % status)
 server = socket.create_server(("", 80))
 while True:
-    with server.accept()[0] as one:
-        try:  # the sidecar calls from the container's own address
-            one.send(b"m" if one.getpeername()[0] == one.getsockname()[0] else b"d")
-        except OSError:
-            pass
+    threading.Thread(target=serve, args=[server.accept()[0]]).start()
 """
-CALLER = """
-import socket, sys, time
-for address in sys.argv[1:]:
-    for _ in range(3000):
+NGINX = "events {} http { server { listen 80; location / { proxy_pass http://web; } } }"
+
+
+def python_image():
+    return os.environ.get("API_IMAGE", "python:3.14-slim")
+
+
+def shop(folder, *, is_meshed):
+    """The Compose file's content. A service waits until its stores are healthy."""
+    (folder / "nginx.conf").write_text(NGINX)
+    store = {
+        "image": os.environ.get("REDIS_IMAGE", "redis:7"),
+        "healthcheck": {"test": ["CMD", "redis-cli", "ping"], "interval": "2s"},
+    }
+    services = dict.fromkeys(STORES, store)
+    for name, called in CALLS.items():
+        services[name] = {
+            "image": python_image(),
+            "command": ["python3", "-c", SERVER, *called],
+            "expose": [80],
+            "depends_on": {
+                it: {"condition": "service_healthy" if it in STORES else "service_started"}
+                for it in called
+            },
+        }
+    services["nginx"] = {
+        "image": os.environ.get("NGINX_IMAGE", "nginx:stable"),
+        "ports": [f"127.0.0.1:{PORT}:80"],
+        "volumes": [f"{folder}/nginx.conf:/etc/nginx/nginx.conf:ro"],
+        "depends_on": ["web"],
+    }
+    if not is_meshed:
+        return {"services": services}
+    for name, it in services.items():
+        services[name] = it | {"labels": {"lictor.mesh": "tcp" if name in STORES else "http"}}
+    services["nginx"]["labels"]["lictor.public"] = "80"
+    return {"include": [str(REPOSITORY / "deploy/lictor.yml")], "services": services}
+
+
+@contextmanager
+def serving(image):
+    """Start the shop with new volumes, and yield the seconds until it serves.
+
+    Without an ``image``, the shop has no mesh.
+    """
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "compose.json")
+        file.write_text(json.dumps(shop(file.parent, is_meshed=bool(image))))
+        variables = "env", f"LICTOR_IMAGE={image}", "LICTOR_PORT=0"
+        compose = *variables, "docker", "compose", "--progress=quiet", "-p", PROJECT, "-f", file
+        began, opener = time.monotonic(), build_opener(ProxyHandler({}))
         try:
-            with socket.create_connection((address, 80), 0.1) as one:
-                if one.recv(1) == b"m":
-                    break
-        except OSError:
-            pass
-        time.sleep(0.05)
-    print(time.time(), flush=True)
-"""
-
-
-class MeshBench(ExampleStory):
-    """The example, with further containers."""
-
-    def play(self):
-        """Print the figures."""
-        self.stack.override({"networks": {"default": OWN_SUBNET}})
-        self.stack.up()
-        self.until("traffic", self.is_meshed)
-        addresses = [f"10.86.0.{10 + number}" for number in range(COUNT)]
-        try:
-            caller = self.run("--detach", "--label=lictor.mesh=tcp", code=CALLER, words=addresses)
-            time.sleep(5)
-            rows = [self.measure(*each, caller.strip()) for each in enumerate(addresses)]
-            time.sleep(10)
-            with closing(APIClient(**kwargs_from_env())) as api:
-                sizes = [memory(api, f"{PROJECT}-s{it}-lictor-sidecar") for it in range(COUNT)]
+            with subprocess.Popen([*compose, "up", "--detach", "--no-build"]):
+                for _ in attempts("the shop", seconds=120, interval=0.1):
+                    with suppress(OSError, HTTPException):
+                        opener.open(f"http://127.0.0.1:{PORT}/", timeout=30).close()
+                        break
+                seconds = time.monotonic() - began
+            yield seconds
         finally:
-            remove_extras()
-        for name, values in zip(("gap", "until traffic"), zip(*rows, strict=True), strict=True):
-            self.steps.note(f"{name}: median {median(values):.2f} s, slowest {max(values):.2f} s")
-        self.steps.note(f"memory: {sum(sizes):.0f} MB in all, the largest {max(sizes):.1f} MB")
-
-    def measure(self, number, address, caller):
-        """Seconds from a container's start until it is closed, and until a mesh call arrives."""
-        name, labels = f"{PROJECT}-s{number}", ("--label=lictor.mesh=tcp", "--expose=80")
-        self.run("--detach", f"--name={name}", f"--ip={address}", *labels, code=SERVER)
-        closed = closing_time(address)
-        self.until("a call", lambda: len(docker("logs", caller).split()) > number)
-        began = float(docker("logs", name))
-        return closed - began, float(docker("logs", caller).split()[number]) - began
+            run(*compose, "down", "--volumes", "--timeout=0", seconds=120)
+            for _ in attempts("the end of the sidecars", seconds=60, interval=0.5):
+                if not run("docker", "ps", "-aq", f"--filter=name={PROJECT}-", seconds=30):
+                    break
 
 
-def closing_time(address):
-    for _ in attempts("a closed port", seconds=30, interval=0.01):
-        at = time.time()
-        try:
-            socket.create_connection((address, 80), 1.5).close()
-        except TimeoutError:
-            break
-        except ConnectionError:  # it does not listen yet
-            continue
-    return at
+def cpu_time(api, name):
+    """Seconds that a container has used since its start."""
+    return (
+        api.stats(name, stream=False, one_shot=True)["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9
+    )
 
 
 def memory(api, name):
-    found = api.stats(name, stream=False)["memory_stats"]
-    return (found["usage"] - found["stats"].get("cache", found["stats"].get("file", 0))) / 1e6
+    """``Pss_Anon`` of all processes of a container, in MB."""
+    rows = api.top(name, "-o pid")["Processes"]
+    texts = (Path(f"/proc/{pid}/smaps_rollup") for (pid,) in rows)
+    total = 0
+    for each in texts:
+        with suppress(OSError):  # a health check has ended
+            total += sum(map(int, re.findall(r"Pss_Anon:\s+(\d+)", each.read_text())))
+    return total / 1024
+
+
+def gap(api, name):
+    """Seconds from a container's start until its sidecar has closed its ports."""
+    lines = api.logs(name + SUFFIX, timestamps=True).decode().splitlines()
+    closed = next(it.split()[0] for it in lines if CLOSED in it)
+    started = api.inspect_container(name)["State"]["StartedAt"]
+    return (datetime.fromisoformat(closed) - datetime.fromisoformat(started)).total_seconds()
+
+
+def mesh_figures(api):
+    """Measure the mesh of the running shop, and then a further container that has Envoy."""
+    agent, sync = f"{PROJECT}-lictor-1", f"{PROJECT}-lictor-sync-1"
+    names = [f"{PROJECT}-{it}-1" for it in (*STORES, *CALLS, "nginx")]
+    sidecars = [it + SUFFIX for it in names]
+    figures = {
+        "CPU time of the agent, s": cpu_time(api, agent),
+        "CPU time of the sync, s": cpu_time(api, sync),
+        "CPU time of all sidecars, s": sum(cpu_time(api, it) for it in sidecars),
+        "median gap, s": median(gap(api, it) for it in names),
+        "longest gap, s": max(gap(api, it) for it in names),
+    }
+    time.sleep(SETTLE_TIME)
+    figures |= {
+        "a built-in sidecar, MB": median(memory(api, it) for it in sidecars),
+        "the agent, MB": memory(api, agent),
+        "the sync, MB": memory(api, sync),
+        "the whole mesh, MB": sum(memory(api, it) for it in (agent, sync, *sidecars)),
+    }
+    name = f"{PROJECT}-grpc"
+    labels = "--label=lictor.mesh=grpc", f"--label=com.docker.compose.project={PROJECT}"
+    flags = "--detach", f"--name={name}", f"--network={PROJECT}_default", "--expose=80", *labels
+    try:
+        run("docker", "run", *flags, python_image(), "python3", "-c", SERVER, seconds=60)
+        time.sleep(2 * SETTLE_TIME)
+        return figures | {
+            "gap of a later container, s": gap(api, name),
+            "a sidecar with Envoy, MB": memory(api, name + SUFFIX),
+            "the agent with Envoy, MB": memory(api, agent),
+        }
+    finally:
+        run("docker", "rm", "--force", name, seconds=60)
+
+
+def main(images, rounds=ROUNDS):
+    """Print the median and the range of each figure, in a column for each image."""
+    rows = defaultdict(lambda: defaultdict(list))
+    with closing(APIClient(**kwargs_from_env())) as api:
+        for _ in range(rounds):
+            with serving("") as plain:
+                pass
+            for image in images:
+                with serving(image) as meshed:
+                    times = {"without the mesh, s": plain, "in the mesh, s": meshed}
+                    figures = times | {"later by, s": meshed - plain} | mesh_figures(api)
+                for name, value in figures.items():
+                    rows[name][image].append(value)
+    print(" " * 30, *(f"{it:>24}" for it in images))
+    for name, row in rows.items():
+        cells = (f"{median(it):.1f} ({min(it):.1f} to {max(it):.1f})" for it in row.values())
+        print(f"{name:30}", *(f"{it:>24}" for it in cells))
+
+
+def play(build_arguments, steps):
+    """Build the image of this checkout, and measure it."""
+    flags = (f"--build-arg={name}={value}" for name, value in build_arguments.items())
+    with steps("The image"):
+        run("docker", "build", "--tag", PROJECT, *flags, REPOSITORY, seconds=900)
+    main([PROJECT])
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

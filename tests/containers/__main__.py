@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.docker_mesh import MeshBench
+from bench import docker_mesh
 from support.soak import SEED, cannot_run
 
 from containers import comparison, engine, image, packaged, patterns
@@ -49,8 +49,10 @@ def play_all(arguments: argparse.Namespace, build_arguments: dict[str, str], ste
     """Play what ``--only`` names, or else everything but the comparisons."""
     steps.note(engine.describe())
     for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
-        if story := (STORIES | {"bench": MeshBench}).get(name):
+        if story := STORIES.get(name):
             play(story, build_arguments, steps)
+        elif name == "bench":
+            docker_mesh.play(build_arguments, steps)
         elif name == "generated":
             comparison.compare(list(map(Generated, arguments.seeds)), build_arguments, steps)
         elif name == "servers":
