@@ -78,6 +78,14 @@ def test_voters_that_have_all_moved_commit_together():
     assert acknowledge(core, 3)
 
 
+def test_a_leader_that_has_moved_does_not_count_itself():
+    core = leader()
+    speaks_from(core, 1, "new")
+    core.propose([b"x"])
+    assert not acknowledge(core, 2)
+    assert acknowledge(core, 3)
+
+
 def test_a_former_address_does_not_count_from_the_proposal_on():
     core = leader()
     core.propose_change(UPDATE)

@@ -1,7 +1,9 @@
 """An agent keeps its place when its address changes, and a clone does not take it."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
@@ -119,6 +121,48 @@ async def test_a_server_that_has_moved_counts_when_another_fails(cluster):
     cluster.world.vanish("s0")
     cluster.agents.pop("s0")
     await eventually(lambda: cluster.writes("s1"), within=10.0)
+
+
+@simulated()
+async def test_a_server_has_not_moved_if_it_spells_its_address_in_another_way(cluster, world):
+    cluster.expect(3)
+    for number, name in enumerate(cluster.names, 1):
+        world.readdress(name, f"fd00::{number}")
+    for number, name in enumerate(cluster.names, 1):
+        await cluster.start(name, advertise_addr=f"FD00:0:0::0{number}")
+    await cluster.until_ready()
+    cluster.crash(await cluster.leader())
+    await eventually(lambda: cluster.writes(next(iter(cluster.agents))), within=10.0)
+
+
+@simulated(3)
+async def test_host_names_in_peers_json_are_replaced_by_the_advertised_addresses(cluster, world):
+    await cluster.until_ready()
+    peers = [
+        {"id": it.raft.configuration.name(it.raft.node_id), "address": f"{name}:8300"}
+        for name, it in cluster.servers.items()
+    ]
+    cluster.crash(*cluster.names)
+    for name in cluster.names:
+        world.host(name).disk.write_atomic(
+            Path("/data/raft/peers.json"), json.dumps(peers).encode()
+        )
+        await cluster.start(name)
+    await cluster.until_ready(within=10.0)
+    assert not any(server.raft.moved_voters for server in cluster.servers.values())
+
+
+@pytest.mark.parametrize("pause", [0.0, 0.5, 1.0, 1.5])
+@simulated(3)
+async def test_the_leader_may_move_twice_in_a_row(cluster, pause):
+    await add_clients(cluster, "c")
+    name = await cluster.leader()
+    async with writer(cluster, "c"):
+        await cluster.move(name)
+        await asyncio.sleep(pause)
+        await cluster.move(name)
+        await cluster.until_ready(within=FOLLOWS_WITHIN)
+    assert not any(server.raft.moved_voters for server in cluster.servers.values())
 
 
 @pytest.mark.parametrize("name", ["s0", "c"])

@@ -55,6 +55,20 @@ async def assert_held(cluster):
 
 
 @simulated()
+async def test_servers_commit_their_new_addresses_under_a_hold(cluster, monkeypatch):
+    await form_older(cluster, monkeypatch, 3)
+    await change(cluster, Hold=True)
+    for name in cluster.names:
+        await cluster.move(name)
+        await cluster.until_ready(within=5.0)
+    await assert_held(cluster)
+    cluster.crash(*cluster.names)
+    for name in ("s0", "s1"):
+        await cluster.start(name)
+    await cluster.until_ready(within=10.0)
+
+
+@simulated()
 async def test_the_hold_outlasts_leaders_and_new_servers_until_its_release(cluster, monkeypatch):
     await form_older(cluster, monkeypatch, 3)
     await change(cluster, Hold=True)
