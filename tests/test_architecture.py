@@ -90,7 +90,7 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/supervision/control.py": SOCKETS,
     "src/lictor/process/systemd.py": SOCKETS,
     "src/lictor/run/systemd.py": SOCKETS,
-    "src/lictor/run/envoy_probes.py": SOCKETS,
+    "src/lictor/run/sidecars/envoy_probes.py": SOCKETS,
     "src/lictor/run/firewall/lasting_tables.py": {"time.sleep"},
     # a container's sockets, which are opened as root before there is a runtime
     "connect/firewall/netlink.py": SOCKETS,

@@ -39,7 +39,7 @@ SWITCHED_OFF = {
     [
         ("lictor.cli.entry", {"click", "msgspec", "typing_extensions"}),
         ("lictor.cli.main", {"asyncio", "aiohttp", "cryptography"}),
-        ("lictor.connect.proxy.worker.__main__", {"asyncio", "aiohttp", "cryptography"}),
+        ("lictor.connect.proxy.worker.main", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.daemon.main", {"aiohttp", "cryptography", "rich", "yaml"}),
     ],
 )

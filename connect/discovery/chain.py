@@ -7,6 +7,7 @@ failovers. Redirects leave no node. ``compiler.py`` builds it from config entrie
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 import msgspec
 
@@ -22,6 +23,8 @@ from .traffic_entries import (
     Split,
     Subset,
 )
+
+NAMESPACE: Final = "default"
 
 
 class Overrides(Record, frozen=True, kw_only=True):
@@ -270,3 +273,11 @@ def _both(above: HeaderModifiers | None, below: HeaderModifiers | None) -> Heade
 def _rounded(weight: float) -> int | float:
     hundredths = int(weight * 100 + 0.5)
     return hundredths / 100 if hundredths % 100 else hundredths // 100
+
+
+def service_sni(
+    service: str, *, subset: str, datacenter: str, trust_domain: str, namespace: str = NAMESPACE
+) -> str:
+    """The SNI name of a service's proxies."""
+    prefix = f"{subset}." if subset else ""
+    return f"{prefix}{service}.{namespace}.{datacenter}.internal.{trust_domain}"

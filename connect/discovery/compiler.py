@@ -18,6 +18,7 @@ from lictor.connect.records import GoDuration, MeshGateway
 
 from . import traffic_entries as traffic
 from .chain import (
+    NAMESPACE,
     Chain,
     ChainFailover,
     ChainResolver,
@@ -28,11 +29,11 @@ from .chain import (
     Target,
     flattened,
     pruned,
+    service_sni,
 )
 from .config_entries import WILDCARD, ProxyDefaults, ServiceDefaults
 from .struct_hash import GoStruct, Value, struct_hash
 
-NAMESPACE: Final = "default"
 HTTP_LIKE: Final = frozenset({"http", "http2", "grpc"})
 CONNECT_TIMEOUT: Final = GoDuration("5s")
 MAX_STEPS: Final = 10_000
@@ -65,14 +66,6 @@ class NoChain(ValueError, ConnectError):
 def is_valid_sni(name: str) -> bool:
     """Whether a TLS handshake can carry ``name``."""
     return len(name.encode(errors="replace")) <= 255 and "\0" not in name
-
-
-def service_sni(
-    service: str, *, subset: str, datacenter: str, trust_domain: str, namespace: str = NAMESPACE
-) -> str:
-    """The SNI name of a service's proxies."""
-    prefix = f"{subset}." if subset else ""
-    return f"{prefix}{service}.{namespace}.{datacenter}.internal.{trust_domain}"
 
 
 def protocol_of(entries: Entries, service: str) -> str:

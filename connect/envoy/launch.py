@@ -40,6 +40,8 @@ DRAIN_TIME: Final = 5
 MESH_GATEWAY_DRAIN_TIME: Final = round(GATEWAY_CONNECTION_AGE) + DRAIN_TIME
 """A mesh gateway cannot announce a drain, so it waits until callers replace their connections."""
 SECRET_VARIABLES: Final = ("_HTTP_TOKEN", "_HTTP_AUTH")
+_GIVEN_FILES: Final[list[int]] = json.loads(os.environ.pop(envoy_parent.FILES_VARIABLE, "[]"))
+"""From ``thread.py``. The first is for the command line; the others are taken from the end."""
 
 
 def packaged_binary() -> str | None:
@@ -107,7 +109,9 @@ def exec_envoy(
     drain_timeout: float,
     gateway_kind: str,
 ) -> NoReturn:
-    """Become Envoy's parent. The bootstrap has the token, so it is passed in a file without a name.
+    """Become Envoy's parent, or tell a waiting parent how to start Envoy, and exit.
+
+    The bootstrap has the token, so it is passed in a file without a name.
 
     Raises:
         Failure: the parent cannot be executed.
@@ -127,8 +131,12 @@ def exec_envoy(
         if not envoy_parent.option(list(arguments), "--drain-time-s"):
             seconds = MESH_GATEWAY_DRAIN_TIME if gateway_kind == "mesh-gateway" else DRAIN_TIME
             command += ["--drain-time-s", str(seconds)]
+        if _GIVEN_FILES:
+            launch = [*command, *arguments], address_file, environment, monitor, drain_timeout
+            Path(f"/dev/fd/{_GIVEN_FILES[0]}").write_text(json.dumps(launch), "ascii")
+            sys.exit(0)
         environment[envoy_parent.MONITOR_VARIABLE] = json.dumps(
-            [str(Path(lictor.__file__).parent.parent), monitor]
+            [[str(Path(lictor.__file__).parent.parent)], monitor]
         )
         parent = [sys.executable, "-I", "-S", envoy_parent.__file__, str(drain_timeout)]
         parent += ["gateway" if gateway_kind else "sidecar", address_file]
@@ -140,6 +148,12 @@ def exec_envoy(
 
 def unnamed_file(label: str, content: bytes) -> str:
     """The path at which child processes can open a private file with ``content``."""
+    if _GIVEN_FILES:
+        assert len(_GIVEN_FILES) > 1, "the parent has made too few files"
+        path = Path(f"/dev/fd/{_GIVEN_FILES.pop()}")
+        path.chmod(0o600)
+        path.write_bytes(content)
+        return str(path)
     with _private_file(label) as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(content)

@@ -1,18 +1,20 @@
 """The parent of an Envoy, which monitors it, and drains it on SIGTERM.
 
-It runs as a script without ``site``, and imports little, since it lives as long as Envoy does::
+A sidecar that has a process anyway runs it in a thread (``thread.py``). Otherwise it is a script
+without ``site``, which imports little, since it lives as long as Envoy does::
 
     envoy_parent.py DRAIN_TIMEOUT sidecar|gateway ADMIN_ADDRESS_FILE ENVOY [ARGUMENT ...]
 """
 
 import fcntl
-import http.client
 import json
 import os
 import signal
+import socket
 import sys
+from collections.abc import Callable, Mapping
 from time import monotonic  # noqa: TID251 - a script without a Runtime
-from typing import Any
+from typing import Any, BinaryIO
 
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT})
 FORWARDED = frozenset({signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2})
@@ -20,7 +22,9 @@ LEAVE, RETURN = signal.SIGURG, signal.SIGCONT
 """From ``lictor run``: the program is about to stop, or starts again. Neither kills by default."""
 HANDLED = STOPPING | FORWARDED | {LEAVE, RETURN, signal.SIGCHLD, signal.SIGALRM}
 MONITOR_VARIABLE = "LICTOR_ENVOY_MONITOR"
-"""JSON: the directory of the package ``lictor``, and the settings of the monitor."""
+"""JSON: a list with the directory of the package ``lictor``, and the settings of the monitor."""
+FILES_VARIABLE = "LICTOR_ENVOY_FILES"
+"""JSON: the descriptors of empty files, from a process that will be Envoy's parent itself."""
 MONITOR_INTERVAL = 0.5
 POLL_INTERVAL = 0.05
 QUIET_TIME = 1.0
@@ -66,32 +70,62 @@ def open_work(stats: str) -> tuple[int, bool] | None:
     return connections, not_http or total("http.", "rq_active") + total("http.", "buffered") > 0
 
 
+def read_body(response: BinaryIO) -> bytes:
+    """The body of a 200 response. Raises OSError or ValueError. ``http.client`` takes 4 MB."""
+    if (status := response.readline()).split()[1:2] != [b"200"]:
+        raise OSError(f"the response begins with {status!r}")
+    fields = dict(line.lower().split(b":", 1) for line in iter(response.readline, b"\r\n"))
+    if b"content-length" in fields:
+        return response.read(int(fields[b"content-length"]))
+    chunks = []
+    while size := int(response.readline(), 16):
+        chunks.append(response.read(size + 2)[:-2])
+    return b"".join(chunks)
+
+
+def next_signal(seconds: float) -> int:
+    """The next signal to this process. SIGALRM comes after ``seconds``, unless they are 0."""
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    return signal.sigwait(HANDLED)
+
+
 class Envoy:
     """The child process."""
 
-    def __init__(self, command: list[str], address_file: str) -> None:
+    def __init__(self, command: list[str], address_file: str, variables: Mapping[str, str]) -> None:
         self._address_file = address_file
         self._address = ""
         self._epoch = option(command, "--restart-epoch") or "0"
         self.exit_code: int | None = None
         self.is_leaving = False
-        self._command = command
-        self._start()
+        self._command, self._variables = command, variables
+        self.receive: Callable[[float], int] = next_signal
+        self.prepare: Callable[[], None] = lambda: None
+        """Runs in each new child."""
+        self.on_start: Callable[[int], None] = lambda _: None
+        """Gets the pid of each new child."""
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start it. The kernel kills it when this process ends."""
         lifeline, self._lifeline = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
-            _become(self._command, lifeline)
+            _become(self._command, self._variables, lifeline, self.prepare)
+        self.on_start(self.pid)
         os.close(lifeline)
+
+    def close(self) -> None:
+        """Kill what is left of its process group, and wait for its end."""
+        if self.exit_code is None:
+            os.killpg(self.pid, signal.SIGKILL)
+            os.waitpid(self.pid, 0)
+        os.close(self._lifeline)
 
     def restart(self) -> None:
         """Kill it, and start another."""
-        os.killpg(self.pid, signal.SIGKILL)
-        os.waitpid(self.pid, 0)
-        os.close(self._lifeline)
+        self.close()
         self._address = ""
-        self._start()
+        self.start()
 
     def has_connections(self) -> bool:
         """Whether a connection to one of its listeners may be open. Raises OSError."""
@@ -108,9 +142,9 @@ class Envoy:
 
         Returns False early if Envoy has exited, or a signal asks to stop.
         """
-        signal.setitimer(signal.ITIMER_REAL, seconds)
+        until = monotonic() + seconds
         while self.exit_code is None:
-            number = signal.sigwait(HANDLED)
+            number = self.receive(max(until - monotonic(), 1e-3) if seconds else 0)
             if number in STOPPING:
                 break
             if number in FORWARDED:
@@ -120,7 +154,7 @@ class Envoy:
             elif number == signal.SIGCHLD:
                 pid, status = os.waitpid(self.pid, os.WNOHANG)
                 self.exit_code = os.waitstatus_to_exitcode(status) if pid else None
-            elif seconds and not signal.getitimer(signal.ITIMER_REAL)[0]:
+            elif seconds and monotonic() >= until:
                 return True
         return False
 
@@ -134,17 +168,14 @@ class Envoy:
         if not port:
             raise ConnectionRefusedError("it has not started")
         host = {"0.0.0.0": "127.0.0.1", "[::]": "::1"}.get(host, host.strip("[]"))  # noqa: S104
-        connection = http.client.HTTPConnection(host, int(port), timeout=ADMIN_TIMEOUT)
-        try:
-            connection.request(method, target, headers={"X-Lictor-Parent": "1"})
-            response = connection.getresponse()
-            if response.status != http.HTTPStatus.OK:
-                raise OSError(f"{method} {target}: status {response.status}")
-            return response.read().decode(errors="replace")
-        except http.client.HTTPException as error:
-            raise OSError(f"{method} {target}: {error!r}") from error
-        finally:
-            connection.close()
+        head = f"{method} {target} HTTP/1.1\r\nHost: {self._address}\r\nX-Lictor-Parent: 1\r\n"
+        with socket.create_connection((host, int(port)), ADMIN_TIMEOUT) as connection:
+            connection.sendall(f"{head}Content-Length: 0\r\n\r\n".encode())
+            try:
+                with connection.makefile("rb") as response:
+                    return read_body(response).decode(errors="replace")
+            except ValueError as error:
+                raise OSError(f"{method} {target}: the response is incomplete") from error
 
     def stop_accepting(self, *, gateway: bool) -> bool:
         """Close its listeners; False if it serves nothing. Raises OSError.
@@ -161,10 +192,13 @@ class Envoy:
         return True
 
 
-def _become(command: list[str], lifeline: int) -> None:
+def _become(
+    command: list[str], variables: Mapping[str, str], lifeline: int, prepare: Callable[[], None]
+) -> None:
     """Execute Envoy, in a process group of its own so that Ctrl-C reaches only the parent."""
     try:
         os.setpgid(0, 0)
+        prepare()
         if hasattr(fcntl, "F_SETSIG"):
             # The kernel kills the group when the parent's end of the pipe closes. Unlike
             # PR_SET_PDEATHSIG, this holds for a binary with capabilities and behind a wrapper.
@@ -174,16 +208,15 @@ def _become(command: list[str], lifeline: int) -> None:
             os.set_inheritable(lifeline, True)  # noqa: FBT003
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # it logs from the background
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        os.execv(command[0], command)  # noqa: S606
+        os.execve(command[0], command, variables)  # noqa: S606
     except OSError as error:
         _log(f"Cannot start Envoy: {error.strerror}")
     finally:
         os._exit(1)
 
 
-def monitor(envoy: Envoy, packages: str, settings: list[Any]) -> None:
+def monitor(envoy: Envoy, settings: list[Any]) -> None:
     """Return once Envoy has exited, or a signal asks to stop."""
-    sys.path.append(packages)
     from lictor.connect.envoy.monitor import Monitor, Settings
 
     running = Monitor(Settings(*settings), envoy, _log)
@@ -236,30 +269,36 @@ def _log(text: str) -> None:
         return  # Ctrl-C also ends the reader of a pipe, and the drain must go on
 
 
-def main(timeout: str, role: str, address_file: str, *command: str) -> int:
-    """Run Envoy until it exits, and exit as it did."""
-    signal.pthread_sigmask(signal.SIG_SETMASK, HANDLED)
-    signal.signal(signal.SIGCHLD, lambda *_: None)  # some systems discard it without a handler
-    monitored = os.environ.pop(MONITOR_VARIABLE, "")
-    envoy = Envoy(list(command), address_file)
-    if monitored:
-        monitor(envoy, *json.loads(monitored))
+def supervise(envoy: Envoy, settings: list[Any], timeout: float, *, gateway: bool) -> int:
+    """Run Envoy until it exits; return its exit code, negative for a signal."""
+    if settings:
+        monitor(envoy, settings)
     else:
         envoy.wait()
     asked = envoy.exit_code is None
     if asked:
-        _log(f"Draining Envoy for up to {float(timeout):g}s")
-        drain(envoy, float(timeout), gateway=role == "gateway")
+        _log(f"Draining Envoy for up to {timeout:g}s")
+        drain(envoy, timeout, gateway=gateway)
         envoy.send(signal.SIGTERM)
         envoy.wait(EXIT_TIMEOUT)
     while envoy.exit_code is None:
         envoy.send(signal.SIGKILL)
         envoy.wait()
-    if envoy.exit_code >= 0:
-        return envoy.exit_code
-    number = -envoy.exit_code
-    if asked and number == signal.SIGTERM:  # before it had installed its handler
-        return 0
+    is_early = asked and envoy.exit_code == -signal.SIGTERM  # before it had installed its handler
+    return 0 if is_early else envoy.exit_code
+
+
+def main(timeout: str, role: str, address_file: str, *command: str) -> int:
+    """Run Envoy until it exits, and exit as it did."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, HANDLED)
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # some systems discard it without a handler
+    packages, settings = json.loads(os.environ.pop(MONITOR_VARIABLE, "[[], []]"))
+    sys.path += packages
+    envoy = Envoy(list(command), address_file, os.environ)
+    envoy.start()
+    if (code := supervise(envoy, settings, float(timeout), gateway=role == "gateway")) >= 0:
+        return code
+    number = -code
     if number != signal.SIGKILL:
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})

@@ -10,7 +10,7 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.compiler import service_sni
+from lictor.connect.discovery.chain import service_sni
 from lictor.connect.discovery.config_entries import ExternalDestination
 from lictor.connect.discovery.hosts import canonical_host
 

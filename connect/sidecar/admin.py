@@ -9,15 +9,17 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
 from lictor.connect.errors import ConnectError
-from lictor.connect.proxy.parent.supervisor import Supervisor
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.runtime.tasks import TaskSet
+
+if TYPE_CHECKING:  # the sidecar of an Envoy has neither
+    from lictor.connect.proxy.parent.supervisor import Supervisor
+    from lictor.connect.proxycfg.watcher import ConfigWatcher
 
 TIMEOUT: Final = 10.0
 """Seconds for a request and its response."""

@@ -36,16 +36,12 @@ from .handover.detach import detach
 from .handover.generation import Generation
 from .handover.proxy_sockets import ProxySockets
 from .handover.rendezvous import prefix_of
+from .lifetime import stop_on_signal, wait_for_network_loss
 from .node_proxy_tokens import ServiceToken
 from .node_proxy_workers import ServiceWorkers, WorkerPool
 from .options import AgentAddress, NodePlan
-from .sidecar import (
-    ReplaceableProxy,
-    log_agent_status,
-    run_with_options,
-    stop_on_signal,
-    wait_for_network_loss,
-)
+from .proxy import log_agent_status
+from .sidecar import ReplaceableProxy, run_with_options
 
 RESTART_DELAY: Final = 2.0
 """Seconds until a service is started again after an error."""

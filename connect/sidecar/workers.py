@@ -1,4 +1,7 @@
-"""Starts a proxy's workers by ``fork``, so that they share the parent's modules in memory."""
+"""Starts a proxy's workers: one as a thread, or several by ``fork``.
+
+A forked worker soon has its own copy of most pages, so only more cores are worth a process.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,11 @@ import gc
 import os
 import signal
 import socket
+import threading
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn
 
 from typing_extensions import override
@@ -43,10 +48,54 @@ class Child:
         assert self.code is not None
         return self.code
 
+    def exited(self, code: int) -> None:
+        """Record the worker's end."""
+        self.code = code
+        self.ended.set()
+        self.on_exit()
+
     def kill(self) -> None:
         """Kill the process."""
         if self.code is None:  # not reaped yet, so the ID is still its own
             os.kill(self.pid, signal.SIGKILL)
+
+
+class WorkerThread(Child):
+    """A worker in this process. ``run`` owns its sockets; ``link`` is our end of its IPC socket."""
+
+    def __init__(self, run: Callable[[], None], link: socket.socket) -> None:
+        super().__init__(os.getpid(), 0)
+        self._link, self._loop = link, asyncio.get_running_loop()
+        self._is_serving = True
+        self._thread = threading.Thread(target=self._run, args=(run,), name="worker", daemon=True)
+        self._thread.start()
+
+    @override
+    def kill(self) -> None:
+        """Raise SystemExit in the thread. Each call that a worker makes returns soon."""
+        if self._is_serving:
+            self._is_serving = False
+            thread = ctypes.c_ulong(self._thread.ident or 0)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(SystemExit))
+            with suppress(OSError):  # it is closed, which has woken the worker too
+                self._link.shutdown(socket.SHUT_RDWR)
+
+    def _run(self, run: Callable[[], None]) -> None:
+        code = 1
+        try:
+            try:
+                run()
+            finally:
+                self._is_serving = False
+            code = 0
+        except SystemExit:
+            code = -signal.SIGKILL
+        except BaseException:  # noqa: BLE001 - the parent replaces the worker
+            traceback.print_exc()
+        gc.unfreeze()
+        gc.collect()  # closes the sockets that the worker has left, as the end of a process would
+        with suppress(RuntimeError):  # the loop has closed, and the process is exiting
+            self._loop.call_soon_threadsafe(self.exited, code)
 
 
 class WorkerConnection(asyncio.Protocol):
@@ -87,7 +136,7 @@ class WorkerConnection(asyncio.Protocol):
 
 
 class Workers:
-    """Starts worker processes, with shared memory if there are several."""
+    """Starts workers, with shared memory if there are several."""
 
     def __init__(self, size: int, *, grace: float) -> None:
         """A worker whose parent is gone drains, and is killed after ``grace`` seconds."""
@@ -104,7 +153,13 @@ class Workers:
         self, talk: asyncio.Protocol, *, number: int, sockets: int | None = None
     ) -> tuple[Process, asyncio.WriteTransport]:
         """Start a worker that keeps only a socket pair's end, ``sockets`` and the shared memory."""
-        child, ours = self.fork(number, lambda link: self._serve(link, number, sockets), sockets)
+        child: Child
+        if self._size == 1:
+            ours, theirs = socket.socketpair()
+            channel = None if sockets is None else os.dup(sockets)
+            child = WorkerThread(partial(serve, theirs.detach(), None, channel), ours)
+        else:
+            child, ours = self.fork(number, partial(self._serve, number, sockets), sockets)
         loop = asyncio.get_running_loop()
         connection = WorkerConnection(ours, talk)
         transport, _ = await loop.create_unix_connection(lambda: connection, sock=ours)
@@ -126,11 +181,15 @@ class Workers:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             theirs.close()
+        with suppress(ProcessLookupError):  # the supervisor replaces it
+            # Out of the reach of Ctrl-C. Not a new session: on a busy host Linux schedules sessions
+            # in turn (autogroup), and each message through two sidecars would wait for several.
+            os.setpgid(pid, 0)
         child = Child(pid, number)
         self._children.add(child)
         return child, ours
 
-    def _serve(self, link: int, number: int, sockets: int | None) -> None:
+    def _serve(self, number: int, sockets: int | None, link: int) -> None:
         memory = self._memory
         shared = None if memory is None else map_shared_memory(memory, number, self._size)
         serve(link, shared, sockets)
@@ -142,9 +201,7 @@ class Workers:
                 self._children.remove(child)
                 if self._shared is not None:
                     self._shared.forget(child.number)
-                child.code = os.waitstatus_to_exitcode(status)
-                child.ended.set()
-                child.on_exit()
+                child.exited(os.waitstatus_to_exitcode(status))
 
     def _become_worker(self, link: int, run: Callable[[int], None], keep: int | None) -> NoReturn:
         """Run in the child. It never returns to the parent's code, nor frees its objects.

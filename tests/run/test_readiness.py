@@ -15,7 +15,7 @@ from lictor.run.health import Health, Result
 from lictor.run.instance import Instance
 from lictor.run.options import RunFailed
 from lictor.run.registration import wait_for_agent
-from lictor.run.sidecars import EnvoySidecar
+from lictor.run.sidecars.envoy import EnvoySidecar
 from lictor.run.upstreams import Upstreams
 from lictor.run.waiting import Deadline
 from lictor.runtime.tasks import cancel_and_wait
@@ -128,7 +128,7 @@ async def test_a_check_that_never_passes_is_logged_once_with_its_reason(world, *
 
 
 async def test_the_wait_for_envoy_names_the_flag_that_may_be_wrong(monkeypatch):
-    monkeypatch.setattr("lictor.run.sidecars.is_listening", lambda _: False)
+    monkeypatch.setattr("lictor.run.sidecars.base.is_listening", lambda _: False)
     definition = SimpleNamespace(public=Address("h", 1), upstreams={})
     assert "-grpc-addr" in await EnvoySidecar(None, None, None, definition, set())._listeners()
 

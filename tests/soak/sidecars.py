@@ -75,7 +75,7 @@ class Workers:
         self.pids = {
             f"{name}/{number}": pid
             for name, sidecar in mesh.sidecars.items()
-            for number, pid in enumerate(sidecar.workers())
+            for number, pid in enumerate(sidecar.workers() or sidecar.pids())
         }
         self.before = self.now()
 

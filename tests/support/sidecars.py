@@ -204,8 +204,13 @@ class Sidecar:
             if line.startswith(metric) and all(label in line for label in labels)
         )
 
+    def pids(self) -> list[int]:
+        """All its processes."""
+        assert self.process is not None
+        return [self.process.pid, *self.workers()]
+
     def workers(self) -> list[int]:
-        """The processes that carry its traffic."""
+        """Its child processes. A proxy with one worker has none."""
         assert self.process is not None
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
         return [int(pid) for pid in children.read_text().split()]

@@ -270,9 +270,7 @@ def process_flags() -> list[Flag]:
     """The flags for a proxy's processes."""
     return [
         Flag("-admin-addr", TEXT, "Serve /ready and /metrics on this address.", default=""),
-        Flag(
-            "-workers", UINT, "The number of worker processes; each uses up to one core.", default=1
-        ),
+        Flag("-workers", UINT, "The number of workers; each uses up to one core.", default=1),
         Flag(
             "-fail-closed-after",
             DURATION,

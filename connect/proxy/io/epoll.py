@@ -325,13 +325,3 @@ def map_shared_memory(fd: int, own: int, workers: int) -> SharedMemory:
             fcntl.lockf(fd, fcntl.LOCK_UN)
 
     return SharedMemory(memoryview(mmap.mmap(fd, size_of(workers))), own, workers, turn)
-
-
-def new_process_group() -> None:
-    """Start a new process group, so that a terminal interrupt reaches only the parent.
-
-    Not a new session: on a busy host Linux schedules sessions in turn (autogroup), and each message
-    through two sidecars would wait for several turns.
-    """
-    with suppress(PermissionError):  # a session leader already has its own group
-        os.setpgid(0, 0)

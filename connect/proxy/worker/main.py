@@ -1,4 +1,4 @@
-"""The worker process.
+"""The worker, which carries the traffic in a thread or a process of its own.
 
 It is configured only by snapshots from its parent, and drains and exits when that is gone.
 """
@@ -14,7 +14,7 @@ from lictor.connect.proxy import ipc
 from lictor.connect.proxy.endpoint_updates import updated
 from lictor.connect.proxy.http.inbound import Application
 from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
-from lictor.connect.proxy.io.epoll import EpollIO, new_process_group
+from lictor.connect.proxy.io.epoll import EpollIO
 from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
@@ -424,7 +424,6 @@ def _name(upstream: Upstream) -> str:
 
 def serve(fd: int, shared: SharedMemory | None, sockets: int | None = None) -> None:
     """Serve traffic until drained; ``fd`` is the socket to the parent."""
-    new_process_group()
     system = EpollIO()
     worker = Worker(system, system.inherited(fd), shared, sockets)
     gc.freeze()  # startup objects live forever, so the collector can skip them

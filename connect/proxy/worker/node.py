@@ -13,7 +13,7 @@ import socket
 import traceback
 from contextlib import suppress
 
-from lictor.connect.proxy.io.epoll import map_shared_memory, new_process_group
+from lictor.connect.proxy.io.epoll import map_shared_memory
 from lictor.connect.proxy.io.nested import NestedIO, Scheduler
 
 from .main import Worker
@@ -81,5 +81,4 @@ class NodeWorker:
 
 def serve(control: socket.socket, number: int, size: int) -> None:
     """Serve the services that the parent sends over ``control``."""
-    new_process_group()
     NodeWorker(control, number, size).run()

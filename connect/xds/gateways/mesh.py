@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lictor.connect.discovery.compiler import service_sni
+from lictor.connect.discovery.chain import service_sni
 from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
 from lictor.connect.proxycfg import mesh_gateways
 from lictor.connect.proxycfg.agent_api import Question

@@ -10,7 +10,7 @@ from dataclasses import replace as with_fields
 from msgspec.structs import replace
 
 from lictor.connect.discovery import support
-from lictor.connect.discovery.compiler import service_sni
+from lictor.connect.discovery.chain import service_sni
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
     DirectionalTLS,

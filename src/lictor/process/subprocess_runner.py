@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from typing import Final, Literal
+from typing import Final
 
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import GRACE, Supervision
@@ -33,8 +32,8 @@ class Subprocess:
     group may read from the terminal. Otherwise it gets its own group.
 
     With ``shell``, ``words`` are joined and run by the user's shell; without, they are the argv.
-    In the ``role`` "foreground" it reads our stdin. In "background" it always has its own group,
-    and its output goes to stderr. It inherits ``descriptors``. With ``siblings``, the pids of our
+    With ``inherits_stdin`` it reads our stdin, and without a terminal still has its own group.
+    It inherits ``descriptors``, and ``prepare`` runs in it. With ``siblings``, the pids of our
     other children, the orphans that we adopt belong to its tree.
     """
 
@@ -47,11 +46,12 @@ class Subprocess:
         stdin: int | None = subprocess.DEVNULL,
         grace: float = GRACE,
         deadline: float = NEVER,
-        role: Literal["", "foreground", "background"] = "",
+        inherits_stdin: bool = False,
         descriptors: Sequence[int] = (),
         siblings: Container[int] | None = None,
+        prepare: Callable[[], None] | None = None,
     ) -> None:
-        shares_group = role != "background" and (stdin is None or has_terminal())
+        shares_group = stdin is None or has_terminal()
         arguments = (
             [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)] if shell else words
         )
@@ -64,11 +64,11 @@ class Subprocess:
                     self._supervision.include_orphans(siblings)
                 self._process = subprocess.Popen(  # noqa: S603  (to run what the user typed is the task)
                     list(arguments),
-                    stdin=None if role == "foreground" else stdin,
-                    stdout=sys.stderr if role == "background" else None,
+                    stdin=None if inherits_stdin else stdin,
                     env=self._supervision.environment({**os.environ, **variables}),
                     process_group=None if shares_group else 0,
                     pass_fds=descriptors,
+                    preexec_fn=prepare,
                 )
                 failing.pop_all()
         except (OSError, ValueError) as error:

@@ -25,7 +25,7 @@ from .health import Health, Result, probe
 from .options import RunFailed, RunPlan
 from .processes import Child, inherited_descriptors
 from .registration import report_health
-from .sidecars import Sidecar
+from .sidecars.base import Sidecar
 from .sockets import connection_count, is_listening, listening_hosts
 from .stopping import ADVICE, ProgramStop
 from .systemd import as_main_process
@@ -90,7 +90,6 @@ class Instance:
                 self._variables,
                 self._owned,
                 grace=plan.stop_timeout,
-                is_program=True,
                 descriptors=inherited_descriptors(withheld=self._secret_files()),
             )
             self.program.exited.add_done_callback(self._on_exit)

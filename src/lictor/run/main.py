@@ -16,6 +16,9 @@ from collections.abc import Coroutine
 from contextlib import AsyncExitStack, aclosing, closing
 from typing import TYPE_CHECKING, Final
 
+import lictor.process.structlog_import  # noqa: F401
+
+# isort: split
 import msgspec
 import structlog
 from typing_extensions import override
@@ -23,10 +26,9 @@ from typing_extensions import override
 from lictor.client.errors import ClientError, PermissionDenied
 from lictor.client.http.agent_socket import is_default
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.sidecar.access_log import AccessLogFailed
 from lictor.connect.sidecar.admin import AdminFailed
+from lictor.connect.sidecar.lifetime import wait_for_network_loss
 from lictor.connect.sidecar.options import AgentAddress
-from lictor.connect.sidecar.sidecar import wait_for_network_loss
 from lictor.process.event_loop import run_main
 from lictor.process.log_output import LOGS
 from lictor.process.subprocess_runner import has_terminal
@@ -37,14 +39,13 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
 from .definition import program_address
-from .firewall.closed_port import PortCloser, drop_privilege
 from .instance import Instance
 from .notes import Notes
 from .options import RunFailed, RunPlan
 from .processes import adopt_orphans, exit_as, reap_orphans, receive_terminal_signals
 from .protocol import Declaration
 from .registration import define, register_again, registered, wait_for_agent
-from .sidecars import SIDECARS
+from .sidecars import sidecar_class
 from .sockets import Reservations
 from .systemd import Notifications
 from .waiting import Deadline
@@ -65,7 +66,6 @@ DROP_VARIABLE: Final = "LICTOR_DROP_NET_ADMIN"
 ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
     PermissionDenied: "the agent refused the token: ",
     AdminFailed: "cannot listen on -admin-addr: ",
-    AccessLogFailed: "cannot write the access log: ",
 }
 
 log = structlog.get_logger("run")
@@ -85,9 +85,13 @@ class Run:
         self._ending = asyncio.Event()
         self._error: BaseException | None = None
         self._signal = 0
-        self._closer = PortCloser(plan) if plan.close_port else None
-        if os.environ.pop(DROP_VARIABLE, ""):
-            drop_privilege()
+        self._closer = None
+        if (must_drop := os.environ.pop(DROP_VARIABLE, "")) or plan.close_port:
+            from .firewall.closed_port import PortCloser, drop_privilege
+
+            self._closer = PortCloser(plan) if plan.close_port else None
+            if must_drop:
+                drop_privilege()
 
     async def run(self) -> int:
         """Return the program's exit code, negative for a signal. Raises what ended the run."""
@@ -138,7 +142,7 @@ class Run:
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
         await self._declare_protocol(agent, deadline)
-        kind = SIDECARS.get(plan.data_plane)
+        kind = sidecar_class(plan.data_plane)
         sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None
         instance = self._instance = Instance(
             agent, self._runtime, plan, definition, self._owned, kept=kept, sidecar=sidecar
@@ -267,7 +271,7 @@ def main() -> None:
     client_log.addHandler(_ClientLog())
     try:
         code = run_main(Run(address, plan, runtime).run())
-    except (RunFailed, ClientError, AdminFailed, AccessLogFailed) as error:
+    except (RunFailed, ClientError, AdminFailed) as error:
         echo_error(f"Error: {ERROR_PREFIXES.get(type(error), '')}{error}")
         code = error.code if isinstance(error, RunFailed) else 1
     finish_streams()

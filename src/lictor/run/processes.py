@@ -6,12 +6,12 @@ import asyncio
 import ctypes
 import os
 import resource
-import shutil
 import signal
 import sys
 import threading
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -31,14 +31,16 @@ SI_KERNEL: Final = 0x80
 FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """A terminal sends these to the program too, which decides what they mean."""
 SHELLS: Final = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "zsh"})
+FILE_LIMIT: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
+"""The limit that our children get. The built-in proxy raises the limit of this process."""
 
 log = structlog.get_logger("run")
 
 
 class Child:
-    """A supervised process, whose pid is in ``owned`` until it is reaped. Raises RunFailed.
+    """The supervised program, whose pid is in ``owned`` until it is reaped. Raises RunFailed.
 
-    The program gets our standard streams and terminal. Any other child writes only to stderr.
+    It gets our standard streams and terminal.
     """
 
     def __init__(
@@ -48,7 +50,6 @@ class Child:
         owned: set[int],
         *,
         grace: float,
-        is_program: bool,
         descriptors: Sequence[int] = (),
     ) -> None:
         mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, FROM_TERMINAL)  # a child inherits it
@@ -58,19 +59,21 @@ class Child:
                 shell=False,
                 variables=variables,
                 grace=grace,
-                role="foreground" if is_program else "background",
+                inherits_stdin=True,
                 descriptors=descriptors,
-                siblings=owned if is_program else None,
+                siblings=owned,
+                prepare=partial(resource.setrlimit, resource.RLIMIT_NOFILE, FILE_LIMIT),
             )
         except CannotStart as error:
             code = NOT_FOUND if isinstance(error.__cause__, FileNotFoundError) else NOT_EXECUTABLE
             message = str(error).removeprefix("Error ")
+            import shutil  # loads the compression libraries
+
             if code == NOT_FOUND and shutil.which(command[0]):
                 message += "; its interpreter is missing, so check its #! line and its line endings"
             raise RunFailed(message, code=code) from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        self._grace = grace
         self.pid = self._process.pid
         owned.add(self.pid)
         self.exited = asyncio.get_running_loop().run_in_executor(None, self._process.exit_code)
@@ -84,16 +87,6 @@ class Child:
     async def tree(self) -> dict[int, int]:
         """It and all that it started, if they still run: the parent of each, by pid."""
         return await asyncio.to_thread(self._process.parents)
-
-    async def stop(self) -> None:
-        """Send SIGTERM, kill it after the grace period, and end the processes that it leaves."""
-        self.send(signal.SIGTERM)
-        await asyncio.wait([self.exited], timeout=self._grace)
-        rest = signal.SIGTERM
-        if not self.exited.done():
-            log.warning("killing a process that did not stop in time", pid=self.pid)
-            rest = signal.SIGKILL
-        await self.end_tree(rest)
 
     async def end_tree(self, number: int) -> None:
         """Signal all its processes, kill them after the grace period, and wait for their end."""

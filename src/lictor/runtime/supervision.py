@@ -33,6 +33,12 @@ from .watchdog import (
 
 GRACE: Final = 5.0
 """Seconds between SIGTERM and SIGKILL."""
+SHELL: Final = "/bin/sh"
+STAND_IN: Final = """trap "" HUP INT TERM; (
+while read -r line && set -- "$@" "$line" && [ "${line#* inf }" != "$line" ]; do :; done
+exec "$@") <&1 &"""
+"""Collects the instructions that have no deadline, in a twentieth of the watchdog's memory. At any
+other instruction, or at the end of the pipe, it becomes the watchdog and passes them on."""
 
 
 class _Watchdog:
@@ -70,11 +76,12 @@ class _Watchdog:
 
     def _start(self) -> None:
         theirs, ours = os.pipe()
+        shell = [SHELL, "-c", STAND_IN, "lictor-watchdog"] if os.access(SHELL, os.X_OK) else []
         try:
             process = subprocess.Popen(  # noqa: S603  (our own interpreter and file)
-                [sys.executable, "-I", "-S", watchdog.__file__],
+                [*shell, sys.executable, "-I", "-S", watchdog.__file__],
                 stdin=theirs,
-                stdout=subprocess.DEVNULL,
+                stdout=theirs,  # for the shell, which takes stdin from a background job
                 stderr=subprocess.DEVNULL,
                 pass_fds=self.descriptors,
                 cwd="/",

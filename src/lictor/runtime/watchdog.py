@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import select
 import signal
+import sys
 import time
 from collections.abc import Container, Iterator
 from contextlib import suppress
@@ -201,9 +202,11 @@ def _obey(line: bytes, children: dict[str, _Child]) -> None:
     children.setdefault(token, _Child(instruction)).instruction = instruction
 
 
-def watch(pipe: int) -> None:
-    """Carry out the orders on ``pipe`` until it has ended, and every child with it."""
+def watch(pipe: int, earlier: list[str]) -> None:
+    """Obey the ``earlier`` lines and ``pipe``, until the pipe has ended and every child with it."""
     children: dict[str, _Child] = {}
+    for each in earlier:
+        _obey(each.encode(), children)
     unread, orphaned = b"", False
     while children or not orphaned:
         due = min((child.due(orphaned=orphaned) for child in children.values()), default=NEVER)
@@ -226,7 +229,7 @@ def main() -> None:
     with suppress(OSError):  # if fork fails, stay the owner's child
         if os.fork():
             return
-    watch(0)
+    watch(0, sys.argv[1:])
 
 
 if __name__ == "__main__":

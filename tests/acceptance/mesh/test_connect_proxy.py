@@ -129,7 +129,7 @@ def test_a_denial_closes_an_open_connection(mesh):
 def test_idle_connections_cost_no_descriptor_once_they_are_gone(mesh):
     def opened():
         return [
-            sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in sidecar.workers())
+            sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in sidecar.pids())
             for sidecar in (mesh.sidecars["web"], mesh.sidecars["echo"])
         ]
 
@@ -151,17 +151,6 @@ def test_idle_connections_cost_no_descriptor_once_they_are_gone(mesh):
         if all(now <= was for now, was in zip(opened(), before, strict=True)):
             break
     assert exchange(mesh.local["web>echo"], b"still here") == b"still here"
-
-
-def test_workers_that_are_killed_are_replaced(mesh):
-    sidecar = mesh.sidecars["echo"]
-    before = sidecar.workers()
-    for worker in before:
-        os.kill(worker, signal.SIGKILL)
-    sidecar.until(lambda: sidecar.status()["Restarts"] == len(before), "their end is noticed")
-    sidecar.until(lambda: sidecar.status()["Ready"], "all are replaced")
-    wait_for_echo(mesh.local["web>echo"], "traffic flows again")
-    assert not set(sidecar.workers()) & set(before)
 
 
 def test_a_terminated_sidecar_drains_its_connections(mesh):
@@ -236,7 +225,7 @@ def without_checks(context):
     context.verify_mode = ssl.CERT_NONE
 
 
-def test_two_workers_share_the_connections(mesh):
+def test_two_workers_share_the_connections_and_are_replaced(mesh):
     sidecar = mesh.serve("two", mesh.apps["echo"].port, "-workers=2")
     local = free_port()
     mesh.serve("caller-of-two", free_port(), "-workers=2", upstreams={"two": local})
@@ -246,6 +235,13 @@ def test_two_workers_share_the_connections(mesh):
     assert len(sidecar.workers()) == 2
     handshakes = "lictor_proxy_handshakes_total", 'direction="inbound"', 'outcome="ok"'
     assert sidecar.counted(*handshakes) >= 40
+    for worker in (before := sidecar.workers()):
+        assert (os.getpgid(worker), os.getsid(worker)) == (worker, os.getsid(sidecar.process.pid))
+        os.kill(worker, signal.SIGKILL)
+    sidecar.until(lambda: sidecar.status()["Restarts"] == 2, "their end is noticed")
+    sidecar.until(lambda: sidecar.status()["Ready"], "all are replaced")
+    wait_for_echo(local, "traffic flows again")
+    assert not set(sidecar.workers()) & set(before)
 
 
 def test_a_prepared_query_is_an_upstream_like_any_other(mesh):

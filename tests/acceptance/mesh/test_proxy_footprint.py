@@ -44,11 +44,11 @@ def serving(agent, directory, *flags):
             sidecar.stop()
 
 
-def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path, monkeypatch):
+def test_an_idle_proxy_is_one_process_with_few_libraries(agent, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONVERBOSE", "1")
     with serving(agent, tmp_path) as (sidecar, _):
-        assert len(sidecar.workers()) == 1
-        # both processes write to the log; the first interpreter only parsed the command line
+        assert not sidecar.workers()
+        # the first interpreter only parsed the command line
         log = sidecar.log_path.read_text().rpartition("import _frozen_importlib # frozen")[2]
     loaded = re.findall(r"^import '([\w.]+)' #", log, re.MULTILINE)
     modules = [name for name in loaded if name != "sitecustomize" and not name.startswith("_")]
@@ -59,9 +59,9 @@ def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path, monk
     assert {"http.client", "tempfile", "lictor.runtime.linux.mmsg"}.isdisjoint(modules)
 
 
-def test_a_worker_drains_and_ends_when_its_parent_is_killed(agent, tmp_path):
+def test_a_worker_process_drains_and_ends_when_its_parent_is_killed(agent, tmp_path):
     with (
-        serving(agent, tmp_path, "-drain-timeout=5s") as (sidecar, port),
+        serving(agent, tmp_path, "-drain-timeout=5s", "-workers=2") as (sidecar, port),
         socket.create_connection(("127.0.0.1", port), timeout=20) as connected,
     ):
         connected.sendall(b"1")

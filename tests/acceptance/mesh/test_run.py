@@ -105,6 +105,13 @@ def test_a_daemon_that_has_overwritten_its_environment_is_ended(runs):
     run.until_gone()
 
 
+def test_the_program_keeps_its_file_limit_when_the_proxy_raises_ours(runs):
+    lowered = ["sh", "-c", 'ulimit -Sn 200; exec "$@"', "sh"]
+    flags = "-name=job", f"-upstream=db:{free_port()}", "-wait-for-upstreams=false"
+    run = runs.start(*flags, "--", "sh", "-c", "ulimit -Sn", prefix=lowered)
+    assert (run.wait(), run.output) == (0, "200\n")
+
+
 def test_the_program_inherits_descriptors_but_not_ours_or_the_tokens(runs, tmp_path):
     (token := tmp_path / "token").write_text("hush")
     opening = ["sh", "-c", 'exec "$@" 7</dev/null 8<"$0"', str(token)]

@@ -197,6 +197,7 @@ def token(hosts, cluster):
 def test_no_outsider_gets_in_whatever_is_lost(hosts, start, cluster, token, tmp_path, lost, moment):
     (file := tmp_path / "token").write_text(token["SecretID"])
     flags = [*BESIDE, f"-http-addr={cluster.agent.address}", f"-token-file={file}"]
+    flags += ["-workers=2"] if (lost, moment) == ("proxy", "while it runs") else []
 
     def lose(run):
         if lost == "token":
@@ -205,7 +206,7 @@ def test_no_outsider_gets_in_whatever_is_lost(hosts, start, cluster, token, tmp_
         elif lost == "token file":
             file.unlink()
         elif lost == "proxy":
-            flags.extend(["-envoy", f"-envoy-binary={tmp_path}/missing"])
+            flags[len(BESIDE) + 2 :] = ["-envoy", f"-envoy-binary={tmp_path}/missing"]
             if run:
                 worker = next(
                     it for it in run.pids() if b"worker" in command_of(it).split(b"\n")[0]

@@ -10,7 +10,7 @@ from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 from lictor.connect.sidecar import launch as proxy_launch
-from lictor.connect.sidecar import sidecar as proxy
+from lictor.connect.sidecar import lifetime as proxy
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.options import Registration
 from lictor.runtime.system import SystemClock

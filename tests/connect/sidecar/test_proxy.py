@@ -10,7 +10,7 @@ from lictor.connect.proxycfg.agent_api import AgentRefusal, Reply
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.admin import AdminFailed, serve_admin
 from lictor.connect.sidecar.options import Registration
-from lictor.connect.sidecar.sidecar import stay_registered
+from lictor.connect.sidecar.registration import stay_registered
 from lictor.runtime.system import SystemClock
 
 pytestmark = pytest.mark.acceptance

@@ -13,29 +13,29 @@ import msgspec
 
 import lictor.process.structlog_import  # noqa: F401
 from lictor.client.errors import AgentError
+from lictor.client.http import agent_socket
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.admin import readiness
+from lictor.connect.sidecar.lifetime import is_connected, stop_on_signal
 from lictor.connect.sidecar.options import AgentAddress
-from lictor.connect.sidecar.sidecar import is_connected, stop_on_signal
 from lictor.process.log_output import LOGS
 from lictor.run.agent import AgentLink
-from lictor.run.sockets import listening_hosts
 from lictor.run.waiting import Deadline
 from lictor.runtime.credentials import FollowedFiles
-from lictor.runtime.interfaces import Runtime
+from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
 from lictor.sync.docker import sidecar_settings as shared
 from lictor.sync.docker.sidecar_settings import Settings, Table
 
-from .instance import ContainerInstance, gone_hosts, neighbors_of
+from .instance import ContainerInstance, gone_hosts, listening_hosts, neighbors_of
 from .network import OUTBOUND_PORT, Sockets, refuse_calls
-from .proxies import BuiltinProxy, keep_envoy
 from .resolver import Resolver
 
 TABLE: Final = Path(shared.SYNC_FOLDER, shared.TABLE_FILE)
 POLL_INTERVAL: Final = 0.1
+RESTART_PAUSE: Final = 2.0
 LEAVE_TIMEOUT: Final = 1.0
 """Seconds for the last report and the deregistration. The sync and the agent also clean up."""
 
@@ -92,6 +92,8 @@ class Sidecar:
         self.instance = ContainerInstance(agent, runtime, settings)
         self._builtin = None
         if not settings.needs_envoy:
+            from .builtin_proxy import BuiltinProxy  # 5 MB, which the sidecar of an Envoy saves
+
             self._builtin = BuiltinProxy(agent, runtime, settings.proxy_id, sockets.outbound)
         self._watcher = ConfigWatcher(
             agent.http,
@@ -168,6 +170,22 @@ class Sidecar:
             for host in gone_hosts(own, table, snapshot):
                 refuse_calls(host)  # the proxy would accept them, and so pass a TCP check
             await self._clock.sleep(POLL_INTERVAL)
+
+
+async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
+    """Start Envoy, and again whenever it ends. It ends with the container."""
+    from lictor.connect.envoy.thread import EnvoyThread
+
+    settings = agent.address.settings
+    flags = (
+        f"-proxy-id={proxy_id}",
+        *(f"-http-addr={settings.address}", f"-token-file={settings.token_file}"),
+        f"-grpc-addr=unix://{agent_socket.grpc_socket(agent.address.path)}",
+        *("-admin-bind=127.0.0.1:0", "--", "--concurrency", "1", "--log-level", "error"),
+    )
+    while True:
+        await EnvoyThread(flags, {}, set()).exited  # it has logged the cause
+        await clock.sleep(RESTART_PAUSE)
 
 
 def agent_address(settings: Settings, token_file: str = "") -> AgentAddress:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 
@@ -22,15 +21,3 @@ def test_a_worker_imports_no_heavy_module():
         [sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout == "set()\n"
-
-
-def test_a_worker_has_its_own_process_group_in_the_same_session():
-    """So an interrupt at the terminal is for the parent, and the system lets both have one turn."""
-    script = (
-        "import os; from lictor.connect.proxy.io import epoll; epoll.new_process_group();"
-        "print(os.getpgid(0) == os.getpid(), os.getsid(0))"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True
-    )
-    assert done.stdout.split() == ["True", str(os.getsid(0))]

@@ -1,4 +1,4 @@
-"""The two proxies that a container can have. The application shares their network."""
+"""A container's built-in proxy. The application shares its network."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
-from lictor.client.http import agent_socket
 from lictor.connect.firewall.connections import CONNECTED, CONNECTING, tcp_sockets
 from lictor.connect.proxy.handover import Borrow
 from lictor.connect.proxy.io.sockets import address_of
@@ -17,16 +16,14 @@ from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.handover.worker_sockets import WorkerSockets
 from lictor.connect.sidecar.options import Plan
-from lictor.connect.sidecar.sidecar import Proxy, log_agent_status
+from lictor.connect.sidecar.proxy import Proxy, log_agent_status
 from lictor.connect.sidecar.workers import Workers
-from lictor.process.interpreter import python_command
 from lictor.run.agent import AgentLink
-from lictor.runtime.interfaces import Clock, Runtime
+from lictor.runtime.interfaces import Runtime
 
 DRAIN_TIMEOUT: Final = 0.5
 """Seconds. A sidecar ends after its application."""
 POLL_INTERVAL: Final = 0.02
-RESTART_PAUSE: Final = 2.0
 NEIGHBOR_WAIT: Final = 5.0
 """Seconds that the first calls wait for a neighbor, whose sidecar may be starting too."""
 
@@ -82,17 +79,3 @@ class BuiltinProxy(Proxy):
         while not any(version <= it.version for it in self.supervisor.configured.values()):
             await clock.sleep(POLL_INTERVAL)
         return [it.dup() for address, it in self._listeners.items() if address == request.address]
-
-
-async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
-    """Start Envoy, and restart it whenever it exits. Envoy ends with the container."""
-    settings = agent.address.settings
-    command = (
-        *(*python_command(), "-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),
-        *(f"-http-addr={settings.address}", f"-token-file={settings.token_file}"),
-        f"-grpc-addr=unix://{agent_socket.grpc_socket(agent.address.path)}",
-        *("-admin-bind=127.0.0.1:0", "--", "--concurrency", "1", "--log-level", "error"),
-    )
-    while True:
-        await (await asyncio.create_subprocess_exec(*command)).wait()  # it has logged the cause
-        await clock.sleep(RESTART_PAUSE)

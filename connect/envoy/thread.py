@@ -1,0 +1,93 @@
+"""Runs Envoy's parent in a thread, so that a sidecar needs no further Python process.
+
+``lictor connect envoy`` only prepares the start, and exits with its large modules. It fills files
+that this process has made, so that a path such as ``/dev/fd/9`` means the same to all three.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from lictor.process.interpreter import python_command
+from lictor.runtime.linux.memfd import memory_file
+
+from .parent import FILES_VARIABLE, Envoy, supervise
+
+MAX_FILES: Final = 16
+"""For the bootstrap, the secrets, the runtime values, the admin address, and the command line."""
+
+
+class EnvoyThread:
+    """One run of ``lictor connect envoy`` with ``flags``. ``owned`` has the pid of its child."""
+
+    def __init__(self, flags: Sequence[str], variables: Mapping[str, str], owned: set[int]) -> None:
+        self._command = [*python_command(), "-m", "lictor.cli.main", "connect", "envoy", *flags]
+        self._variables, self._owned, self._pid = variables, owned, 0
+        self._signals: SimpleQueue[int] = SimpleQueue()
+        self._preparing: subprocess.Popen[bytes] | None = None
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGCHLD, self.send, signal.SIGCHLD)
+        self.exited = loop.run_in_executor(None, self._run)
+        """The exit code, or the negative number of a signal. Never cancel it."""
+
+    def send(self, number: int) -> None:
+        """Act as the parent does on that signal."""
+        self._signals.put(number)
+        if number == signal.SIGTERM and self._preparing is not None:
+            self._preparing.terminate()
+
+    def _run(self) -> int:
+        with ExitStack() as stack:
+            stack.callback(self._own, 0)
+            files = []
+            for _ in range(MAX_FILES):
+                files.append(memory_file("envoy"))
+                stack.callback(os.close, files[-1])
+            self._preparing = subprocess.Popen(  # noqa: S603 - our own command
+                self._command,
+                stdin=subprocess.DEVNULL,
+                stdout=2,
+                env={**os.environ, **self._variables, FILES_VARIABLE: json.dumps(files)},
+                pass_fds=files,
+                process_group=0,
+            )
+            self._own(self._preparing.pid)
+            if code := self._preparing.wait():
+                return code
+            *launch, settings, timeout = json.loads(Path(f"/dev/fd/{files[0]}").read_bytes())
+            envoy = Envoy(*launch)
+            envoy.receive, envoy.on_start = self._receive, self._own
+            envoy.prepare = partial(_inherit, files[1:])
+            envoy.start()
+            stack.callback(envoy.close)
+            return supervise(envoy, settings, timeout, gateway=False)
+
+    def _own(self, pid: int) -> None:
+        self._owned.discard(self._pid)
+        self._owned.add(pid)
+        self._pid = pid
+
+    def _receive(self, seconds: float) -> int:
+        try:
+            return self._signals.get(timeout=seconds or None)
+        except Empty:
+            return signal.SIGALRM
+
+
+def _inherit(files: Sequence[int]) -> None:
+    """Run in Envoy's process: of our descriptors, it gets ``files`` and only stderr."""
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(2, 1)
+    for each in (int(it.name) for it in Path("/proc/self/fd").iterdir()):
+        with suppress(OSError):  # the descriptor of the listing is closed by now
+            os.set_inheritable(each, each in {0, 1, 2, *files})

@@ -1,0 +1,61 @@
+"""Envoy as the sidecar of ``lictor run``."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+
+from typing_extensions import override
+
+from lictor.connect.envoy.parent import LEAVE, RETURN
+from lictor.connect.envoy.thread import EnvoyThread
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.run.credentials import agent_variables
+from lictor.run.options import RunFailed
+from lictor.run.waiting import Deadline
+
+from .base import Sidecar
+from .envoy_probes import envoy_probes
+
+
+class EnvoySidecar(Sidecar):
+    """Envoy, as a child."""
+
+    label = "Envoy"
+    _envoy: EnvoyThread
+
+    @override
+    async def run(self, stopping: asyncio.Event) -> None:
+        async with envoy_probes(self._plan.proxy.admin) as admin:
+            await self._run_envoy(stopping, admin)
+
+    async def _run_envoy(self, stopping: asyncio.Event, admin: Address) -> None:
+        plan, flags = self._plan, (f"-proxy-id={self._definition.proxy_id}", f"-admin-bind={admin}")
+        variables = agent_variables(self._agent.address.settings)
+        envoy = self._envoy = EnvoyThread([*flags, *plan.envoy_flags], variables, self._owned)
+        envoy.exited.add_done_callback(lambda _: stopping.set())
+        try:
+            await stopping.wait()
+            if envoy.exited.done():
+                raise RunFailed(f"Envoy ended with status {envoy.exited.result()}")
+        finally:
+            envoy.send(signal.SIGTERM)
+            await asyncio.wait([envoy.exited])
+
+    @override
+    def send_callers_away(self) -> None:
+        self._envoy.send(LEAVE)
+
+    @override
+    async def resume(self, deadline: Deadline) -> None:
+        self._envoy.send(RETURN)
+        await super().resume(deadline)
+
+    @override
+    async def _cut_off(self) -> None:
+        self._envoy.send(signal.SIGTERM)  # run() sends one too, and the second ends the drain
+
+    @override
+    async def _listeners(self) -> str:
+        closed = await super()._listeners()
+        return closed and f"{closed} (it must reach the agent at -grpc-addr, with https:// for TLS)"

@@ -1,0 +1,36 @@
+"""``lictor run`` is Envoy's parent itself."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+from support.envoy import xds_agent
+from support.processes import free_port
+from support.runs import Runs
+
+pytestmark = [pytest.mark.needs_envoy, pytest.mark.needs_linux, pytest.mark.no_fork]
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory):
+    agent = xds_agent(tmp_path_factory.mktemp("agent"))
+    yield agent
+    agent.kill()
+
+
+@pytest.mark.parametrize("killed", ["run", "envoy"])
+def test_they_end_together_and_the_program_has_none_of_envoys_files(agent, tmp_path, killed):
+    flags = "-name=job", "-envoy", f"-upstream=db:{free_port()}", "-token=hush"
+    program = "sh", "-c", "ls /proc/$$/fd; echo up; exec sleep 600"
+    with Runs(tmp_path, {"CONSUL_HTTP_ADDR": agent.address}) as runs:
+        run = runs.start(*flags, "-wait-for-upstreams=false", "--", *program)
+        run.until("the program", lambda: run.output.endswith("up\n"))
+        assert run.output.split() == ["0", "1", "2", "up"]
+        names = {pid: Path(f"/proc/{pid}/exe").readlink().name for pid in run.pids()}
+        assert [pid for pid, name in names.items() if "python" in name] == [run.process.pid]
+        (envoy,) = (pid for pid, name in names.items() if name == "envoy")
+        assert b"hush" not in Path(f"/proc/{envoy}/environ").read_bytes()
+        os.kill(envoy if killed == "envoy" else run.process.pid, signal.SIGKILL)
+        assert run.wait() == (1 if killed == "envoy" else -signal.SIGKILL)
+        run.until_gone()
