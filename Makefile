@@ -56,13 +56,12 @@ bench: $(STAMP) $(BENCH)/.installed  ## Run the README's benchmarks beside Consu
 	@tests/acceptance/get_peers.sh || true
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.suite --only "$(ONLY)" $(ARGS)
 
-bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no proxy (needs wrk)
+bench-proxy: $(BENCH)/.installed  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no proxy (needs wrk)
 	@tests/acceptance/get_peers.sh || true
-	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[bench,bench-proxy]'
-	PYTHONPATH=tests $(BIN)/python -m bench.balancing
-	PYTHONPATH=tests $(BIN)/python -m bench.node_proxy
-	PYTHONPATH=tests $(BIN)/python -m bench.run
-	PYTHONPATH=tests $(BIN)/python -m bench.proxy $(ARGS)
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.balancing
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.node_proxy
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.run
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.proxy $(ARGS)
 
 release-check: $(STAMP)  ## Run every fixed scenario that CI does not; resumes unless FRESH=1 (ONLY=part,part)
 	@PYTHONPATH=tests exec $(BIN)/python -m long_runs $@ --install --only '$(ONLY)' $(if $(filter-out 0,$(FRESH)),--fresh)

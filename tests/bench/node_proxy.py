@@ -49,7 +49,7 @@ def memory(stack: ExitStack, proxies: Sequence[Sidecar], ports: dict[str, int]) 
         stack.callback(proxy.launch().stop)
     for port in ports.values():
         await_way(port)
-    return Side(0, lambda: [pid for it in proxies for pid in (it.process.pid, *it.workers())])
+    return Side(0, lambda: [pid for it in proxies for pid in it.pids()])
 
 
 def memories(directory: Path, app: int, consul: str) -> Row:

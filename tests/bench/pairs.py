@@ -18,8 +18,6 @@ from support.polling import attempts, wait_for
 from support.processes import Agent, free_port
 from support.sidecars import Sidecar, register
 
-from bench import envoy
-
 
 @dataclass(frozen=True)
 class Side:
@@ -37,11 +35,11 @@ class Side:
         return ticks / os.sysconf("SC_CLK_TCK")
 
     def memory(self) -> float:
-        """MB of both proxies; what several processes share is counted once."""
+        """MB of anonymous memory of both proxies; what processes share is counted once."""
         total = 0
         for pid in self.pids():
             lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-            total += sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
+            total += sum(int(line.split()[1]) for line in lines if line.startswith("Pss_Anon:"))
         return total / 1024
 
 
@@ -82,12 +80,14 @@ def sidecars(
     proxies: list[str],
     protocol: str = "tcp",
     routes: list[dict[str, object]] | None = None,
+    kind: type[Sidecar] = Sidecar,
 ) -> Iterator[Side]:
     """Two sidecars run by the command ``proxies`` under ``agent``.
 
     ``more`` are flags of theirs; ``routes`` are those of the server's ``service-router``.
     """
-    prefix = f"{protocol}-routed" if routes else protocol
+    prefix = f"{kind.__name__.lower()}-{protocol}{'-routed' if routes else ''}"
+    more = ("-log-level=err", *more) if kind is Sidecar else more
     server, client, local = f"{prefix}-server", f"{prefix}-client", free_port()
     defaults = {"Kind": "service-defaults", "Name": server, "Protocol": protocol}
     agent.put("/v1/config", defaults)
@@ -96,13 +96,13 @@ def sidecars(
     register(agent, server, app)
     register(agent, client, free_port(), upstreams={server: local})
     pair = [
-        Sidecar(agent, [f"-sidecar-for={name}", "-log-level=err", *more], directory, proxies)
+        kind(agent, [f"-sidecar-for={name}", *more], directory, proxies)
         for name in (server, client)
     ]
 
     def pids() -> list[int]:
         running = [one for one in pair if one.process is not None]
-        return [pid for one in running for pid in (one.process.pid, *one.workers())]
+        return [pid for one in running for pid in one.pids()]
 
     try:
         for sidecar in pair:
@@ -112,27 +112,6 @@ def sidecars(
     finally:
         for sidecar in pair:
             sidecar.stop()
-
-
-@contextmanager
-def envoys(agent: Agent, directory: Path, app: int, *, protocol: str = "tcp") -> Iterator[Side]:
-    """Two statically configured Envoys, with certificates of ``agent``."""
-    public, local = free_port(), free_port()
-    configurations = {
-        f"{protocol}-server": envoy.inbound(agent, directory, public, app, protocol=protocol),
-        f"{protocol}-client": envoy.outbound(agent, directory, local, public, protocol=protocol),
-    }
-    processes = [
-        envoy.start(configuration, directory / f"envoy-{name}")
-        for name, configuration in configurations.items()
-    ]
-    try:
-        await_way(local)
-        yield Side(local, lambda: [process.pid for process in processes])
-    finally:
-        for process in processes:
-            process.kill()
-            process.wait()
 
 
 def await_port(port: int) -> None:

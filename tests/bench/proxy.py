@@ -21,9 +21,10 @@ from statistics import median
 
 import msgspec
 from support import processes
+from support.envoy import HAS_ENVOY, Envoy, xds_arguments
 
-from bench import envoy, pages, report, tools
-from bench.pairs import Side, backend, envoys, running, sidecars
+from bench import pages, report, tools
+from bench.pairs import Side, backend, running, sidecars
 
 DIRECT, OURS, THEIRS, ENVOY = "no proxy", "Lictor", "Consul 1.8.7", "Envoy"
 OURS_HTTP, ENVOY_HTTP = "Lictor, HTTP", "Envoy, HTTP"
@@ -35,8 +36,10 @@ REWRITES = [
 """Every request is rewritten; all but the streams first pass a route that does not match."""
 REWRITING_TARGET = 0.85
 """Of the request rate without a route."""
-MEMORY_LIMIT = 1.5
-"""Of the proportional memory of Consul's idle pair."""
+MEMORY_LIMIT = 2.6
+"""Of the anonymous memory of Consul's idle pair."""
+CPU_LIMIT = 0.9
+"""Of a request's CPU time in Consul's proxies for TCP, and in Envoy for HTTP."""
 IDLE = 1000
 """Connections that do nothing while memory is measured."""
 
@@ -204,18 +207,32 @@ def _number(value: float | None) -> str:
 
 def missed(columns: Sequence[Column]) -> list[str]:
     """Where ours did not reach its target."""
-    return [
-        column.name
+    return (
+        [
+            column.name
+            for column in columns
+            if (ratio := column.ratio(THEIRS)) is not None
+            and not (column.target or 0) <= ratio <= (column.limit or ratio)
+        ]
+        + [
+            f"{column.name}, with a rewrite"
+            for column in columns
+            if column.unit == "requests/s"
+            and (ratio := column.ratio(OURS_HTTP, OURS_REWRITING)) is not None
+            and ratio < REWRITING_TARGET
+        ]
+        + [name for name, ratio in cpu_ratios(columns).items() if ratio > CPU_LIMIT]
+    )
+
+
+def cpu_ratios(columns: Sequence[Column]) -> dict[str, float]:
+    """Our CPU time for a request, in that of its peer."""
+    return {
+        f"CPU time of a request, {ours} : {peer}": column.cpu[ours] / column.cpu[peer]
         for column in columns
-        if (ratio := column.ratio(THEIRS)) is not None
-        and not (column.target or 0) <= ratio <= (column.limit or ratio)
-    ] + [
-        f"{column.name}, with a rewrite"
-        for column in columns
-        if column.unit == "requests/s"
-        and (ratio := column.ratio(OURS_HTTP, OURS_REWRITING)) is not None
-        and ratio < REWRITING_TARGET
-    ]
+        for ours, peer in ((OURS, THEIRS), (OURS_HTTP, ENVOY_HTTP))
+        if column.unit == "requests/s" and column.cpu.get(peer)
+    }
 
 
 def verdicts(columns: Sequence[Column]) -> str:
@@ -229,14 +246,17 @@ def verdicts(columns: Sequence[Column]) -> str:
             target = f"at least {column.target}x" if column.target else f"at most {column.limit}x"
             result = "missed" if column.name in misses else "met"
             lines.append(f"| {column.name}, {column.unit} | {target} | {ratio:.2f}x | {result} |")
+    for name, ratio in cpu_ratios(columns).items():
+        result = "missed" if name in misses else "met"
+        lines.append(f"| {name} | at most {CPU_LIMIT}x | {ratio:.2f}x | {result} |")
     return "\n".join(lines)
 
 
 def build(stack: ExitStack, directory: Path, *more: str) -> dict[str, Side]:
     """Every side that this machine has. ``more`` are flags of our sidecars."""
     app = stack.enter_context(backend())
-    connect = ["-hcl=connect { enabled = true }"]
-    agent = stack.enter_context(running(processes.lictor(directory / "a", arguments=connect)))
+    connect, xds = ["-hcl=connect { enabled = true }"], xds_arguments()
+    agent = stack.enter_context(running(processes.lictor(directory / "a", arguments=xds)))
     command = processes.lictor_command()
     sides = {DIRECT: Side(app)}
     for name, protocol in ((OURS, "tcp"), (OURS_HTTP, "http")):
@@ -249,9 +269,10 @@ def build(stack: ExitStack, directory: Path, *more: str) -> dict[str, Side]:
     if binary is not None:
         theirs = stack.enter_context(running(processes.consul(directory / "b", arguments=connect)))
         sides[THEIRS] = stack.enter_context(sidecars(theirs, directory, app, proxies=[binary]))
-    if envoy.binary() is not None:
+    if HAS_ENVOY:
         for name, protocol in ((ENVOY, "tcp"), (ENVOY_HTTP, "http")):
-            sides[name] = stack.enter_context(envoys(agent, directory, app, protocol=protocol))
+            pair = sidecars(agent, directory, app, proxies=command, protocol=protocol, kind=Envoy)
+            sides[name] = stack.enter_context(pair)
     return sides
 
 

@@ -93,7 +93,7 @@ def started(command: list[str], plane: str, app: int) -> Iterator[Mesh]:
         proxies: list[Sidecar] = []
 
         def pids() -> list[int]:
-            own = (pid for each in proxies for pid in (each.process.pid, *each.workers()))
+            own = (pid for each in proxies for pid in each.pids())
             return [agent.process.pid, *own]
 
         mesh = Mesh(agent, Side(port, pids))

@@ -1,14 +1,13 @@
-"""``lictor run -mesh`` beside a sidecar alone: memory, and the time until the first request.
+"""``lictor run -mesh`` with each proxy: memory, and the time until the first request.
 
-``PYTHONPATH=tests python -m bench.run``. Both sides start the same small program, and run at the
-same time when their memory is read, so that they share libraries alike.
+``PYTHONPATH=tests python -m bench.run``. Memory is the anonymous memory of all processes but the
+program, after a request and a few idle seconds.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
-import subprocess
 import sys
 import tempfile
 import time
@@ -16,68 +15,60 @@ from pathlib import Path
 from statistics import median
 
 from support import processes
-from support.processes import MESH, Agent, free_port
+from support.envoy import xds_arguments
+from support.processes import Agent, free_port
 from support.runs import Runs, server
 from support.sidecars import Sidecar
 
 from bench import pages, report
 from bench.pairs import Side, await_way, running
 
-MEMORY_LIMIT = 1.3
+MEMORY_LIMITS = {"built-in": 28, "Envoy": 40}
+"""MB, by data plane."""
+IDLE = 6.0
+"""Seconds in which a proxy sends its first report."""
 
 
-def measure(agent: Agent, directory: Path) -> tuple[float, float, float, float]:
-    """MB with ``lictor run`` and with a sidecar alone, then the seconds of each."""
-    own, other = f"run-{directory.name}", f"alone-{directory.name}"
-    ways = {own: free_port(), other: free_port()}
+def measure(agent: Agent, directory: Path, plane: str) -> tuple[float, float]:
+    """The MB and the seconds of one run."""
+    name, way = f"run-{directory.name}", free_port()
+    agent.put("/v1/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
     with Runs(directory, {"CONSUL_HTTP_ADDR": agent.address}) as runs:
         directory.mkdir()
-        upstreams = [f"-upstream={name}:{port}" for name, port in ways.items()]
-        caller = Sidecar(agent, ["-service=caller", *upstreams], directory)
+        caller = Sidecar(agent, ["-service=caller", f"-upstream={name}:{way}"], directory)
         runs.callback(caller.stop)
         caller.start()
-
         began = time.monotonic()
-        run = runs.start(f"-name={own}", "-mesh", f"-sidecar-port={free_port()}", *server())
-        await_way(ways[own])
-        own_time = time.monotonic() - began
-
-        began, port = time.monotonic(), free_port()
-        program = subprocess.Popen(server(port=port)[2:], cwd=directory)
-        runs.callback(runs.enter_context(program).kill)
-        connect = {"SidecarService": {"Port": free_port()}}
-        agent.put("/v1/agent/service/register", {"Name": other, "Port": port, "Connect": connect})
-        sidecar = Sidecar(agent, [f"-sidecar-for={other}"], directory).launch()
-        runs.callback(sidecar.stop)
-        await_way(ways[other])
-        other_time = time.monotonic() - began
-
+        flags = ["-mesh", f"-sidecar-port={free_port()}", *(["-envoy"] if plane == "Envoy" else [])]
+        run = runs.start(f"-name={name}", *flags, *server())
+        await_way(way)
+        seconds = time.monotonic() - began
+        time.sleep(IDLE)
         child = int(re.findall(r"program started: pid=(\d+)", run.log)[0])
-        ours = Side(0, lambda: [pid for pid in run.pids() if pid != child])
-        alone = Side(0, lambda: [sidecar.process.pid, *sidecar.workers()])
-        return ours.memory(), alone.memory(), own_time, other_time
+        return Side(0, lambda: [pid for pid in run.pids() if pid != child]).memory(), seconds
 
 
 def main() -> None:
-    """Run, print, and fail if the memory target was missed."""
+    """Run, print, and fail if a memory target was missed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--rounds", type=int, default=3)
     given = parser.parse_args()
+    lines, misses = [["proxy", "memory, MB", "target", "until the first request, s"]], []
     with (
         tempfile.TemporaryDirectory() as name,
-        running(processes.lictor(Path(name, "agent"), arguments=[MESH])) as agent,
+        running(processes.lictor(Path(name, "agent"), arguments=xds_arguments())) as agent,
     ):
-        rounds = [measure(agent, Path(name, str(number))) for number in range(given.rounds)]
-    own, other, *times = (median(each) for each in zip(*rounds, strict=True))
-    lines = [["", "`lictor run -mesh`", "sidecar alone", "ratio", "target"]]
-    for what, ours, theirs, target in (
-        ("memory, MB", own, other, f"at most {MEMORY_LIMIT}x"),
-        ("until the first request, s", *times, ""),
-    ):
-        lines.append([what, f"{ours:.1f}", f"{theirs:.1f}", f"{ours / theirs:.2f}x", target])
+        for plane, limit in MEMORY_LIMITS.items():
+            rounds = [
+                measure(agent, Path(name, f"{plane.lower()}-{n}"), plane)
+                for n in range(given.rounds)
+            ]
+            memory, seconds = (median(each) for each in zip(*rounds, strict=True))
+            lines.append([plane, f"{memory:.1f}", f"at most {limit}", f"{seconds:.1f}"])
+            misses += [plane] if memory > limit else []
     print(report.markdown(lines, {0}))
     pages.record("run", pages.table(lines))
-    sys.exit("missed: memory" if own > MEMORY_LIMIT * other else 0)
+    sys.exit(f"missed: the memory with {' and '.join(misses)}" if misses else 0)
 
 
 if __name__ == "__main__":
