@@ -22,7 +22,7 @@ HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
 
 RELEASE_CHECK = [
     Part("tests", 930, f"{SUITE} fixed --pass=release {PARALLEL}"),
-    Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
+    Part("tests-alone", 570, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
     Part("compose", 1300, "-m containers"),
     Part("lowest", 240, "-m soak.lowest"),

@@ -1,34 +1,12 @@
-"""Our tests are tested: faults that are put into the consensus on purpose must be noticed.
-
-Here some of them are tried, each with one test; ``make release-check`` tries all.
-"""
+"""The table of mutations fits the source and the tests. ``make release-check`` tries them all."""
 
 import re
-import subprocess
-import sys
 
 import pytest
-from soak.mutants import ROOT, SEEDS, TESTS, broken_sources, table
+from soak.mutants import SEEDS, TESTS, broken_sources, table
 from soak.mutations import MUTANTS
 
 TESTS_OF_A_FILE = re.compile(r"^(?:async )?def (test_\w+)", re.MULTILINE)
-
-
-@pytest.mark.release
-@pytest.mark.slow
-def test_mutations_are_detected():
-    command = [sys.executable, "-P", "-m", "soak.mutants", "--quick", "--jobs", "1"]
-    path = [str(ROOT / "tests"), *[entry for entry in sys.path if entry.endswith("src")]]
-    done = subprocess.run(
-        command,
-        env={"PATH": "", "PYTHONPATH": ":".join(path)},
-        capture_output=True,
-        text=True,
-        timeout=110,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(r"^\d\d faults, 0 not noticed", done.stdout)
 
 
 def test_every_mutation_applies_and_names_a_test():

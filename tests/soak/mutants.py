@@ -1,7 +1,7 @@
 """Break the consensus on purpose, one fault at a time, and see that it is noticed.
 
     PYTHONPATH=tests python -m soak.mutants              # all of them
-    PYTHONPATH=tests python -m soak.mutants --quick      # those of ``make test-long``
+    PYTHONPATH=tests python -m soak.mutants --quick      # some, each with one test
     PYTHONPATH=tests python -m soak.mutants --find NAME  # who notices it?
 
 Each fault lives in a fork that has not loaded our code yet, so that nothing is copied or compiled
@@ -232,7 +232,7 @@ def main(arguments: list[str]) -> int:
         return 0
     chosen = [each for each in MUTANTS if each.quick or not options.quick]
     began, missed = time.monotonic(), 0
-    if not options.quick:  # in a quick run the tests themselves have just been run
+    if not options.quick:
         everybody = sorted({who for each in chosen for who in each.noticed_by})
         nervous = [who for who in everybody if notice({}, who) != "whole"]
         assert not nervous, f"these notice something where nothing is broken: {nervous}"

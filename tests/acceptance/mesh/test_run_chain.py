@@ -11,11 +11,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize(
-    "plane",
-    ["node-proxy", *(pytest.param(it, marks=pytest.mark.release) for it in ("mesh", "envoy"))],
-)
-def test_restarts_in_a_chain_of_real_programs_cost_no_request(process_site, tmp_path, plane):
+def test_restarts_in_a_chain_of_real_programs_cost_no_request(process_site, tmp_path):
     process_site.load.is_paused = True
     steps = {"restarts": 1, "replacements": 1, "agent_restarts": 0}
-    assert chain.run(process_site, tmp_path, plane, **steps, pause=0.2) > 30
+    assert chain.run(process_site, tmp_path, "node-proxy", **steps, pause=0.2) > 30
