@@ -46,9 +46,11 @@ COMPARISONS = ("generated", "servers")
 
 
 def play_all(arguments: argparse.Namespace, build_arguments: dict[str, str], steps: Steps) -> None:
-    """Play what ``--only`` names, or else everything but the comparisons."""
+    """Play what ``--only`` names, except for what ``--skip`` names."""
     steps.note(engine.describe())
-    for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
+    for name in arguments.only:
+        if name in arguments.skip:
+            continue
         if story := STORIES.get(name):
             play(story, build_arguments, steps)
         elif name == "bench":
@@ -70,8 +72,11 @@ def main() -> int:
     parser.add_argument(
         "--only",
         choices=[*STORIES, *COMPARISONS, "bench", "patterns", *patterns.PATTERNS],
-        help="one of the compose files, or all patterns in consul_style/",
+        nargs="+",
+        default=[*STORIES, "patterns"],
+        help="these stories or files; patterns means all files in consul_style/",
     )
+    parser.add_argument("--skip", choices=STORIES, nargs="+", default=[], help="not these stories")
     parser.add_argument(
         "--engine", type=Path, help="a folder of programs, such as dockerd, that replace Debian's"
     )
@@ -91,7 +96,7 @@ def main() -> int:
                 build_arguments = image.brought_along(steps)
                 if arguments.by_hand:
                     image.take_usual_names()
-                    if arguments.only == "servers":
+                    if "servers" in arguments.only:
                         packaged.build(steps)
                     engine.serve(arguments.within)
                 else:
@@ -103,7 +108,7 @@ def main() -> int:
         else:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)
-            if arguments.only == "servers":
+            if "servers" in arguments.only:
                 packaged.fetch(steps)
             with tempfile.TemporaryDirectory(prefix="lictor-compose-") as temporary:
                 directory = (arguments.keep or Path(temporary)).resolve()

@@ -11,27 +11,26 @@ light = partial(Part, is_light=True)
 
 SUITE = "-m long_runs.suite"
 SERIAL = "--timeout 900 --cpu-times=20"
-PARALLEL = f"{SERIAL} -n 3 --dist loadfile --no-loadscope-reorder"
+PARALLEL = f"{SERIAL} --dist loadfile --no-loadscope-reorder"
 DATACENTERS = "-m soak.upgrade_datacenters"
 STACKS = "-m containers --own --only"
-KUBE = "-m kube --only"
+TIMED_STORIES = "example labels"
+"""The container stories that bound how long a start or a restart takes."""
 NODE = "micromamba iptables iproute2 openssl curl root"
 MIGRATION = "-m soak.migration --dwell"
 NEMESIS = "-m support.nemesis --seed {seed} --thorough"
 HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
 
 RELEASE_CHECK = [
-    Part("tests", 930, f"{SUITE} fixed --pass=release {PARALLEL}"),
     Part("tests-alone", 570, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
-    Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
-    Part("compose", 1300, "-m containers"),
-    Part("lowest", 240, "-m soak.lowest"),
+    Part("tables", 420, f"{SUITE} tables {PARALLEL} -n 3"),
+    Part("compose-timed", 330, f"-m containers --only {TIMED_STORIES}", limit=2700),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
-    Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
-    Part("sidecars", 45, "-m soak.sidecars"),
     Part("worst-inputs", 410, "-m bench.worst_inputs", "package_python", limit=1800),
     Part("worst-wire", 205, "-m bench.worst_wire", "package_python"),
     Part("large-state", 190, "-m bench.large_state", "package_python", limit=1800),
+    light("tests", 1395, f"{SUITE} fixed --pass=release {PARALLEL} -n 2"),
+    light("compose", 1030, f"-m containers --own --skip {TIMED_STORIES}", "root"),
     # Its first run also fetches three versions of Debian, and Python.
     light("hosts", 480, "-m soak.hosts", "nspawn debootstrap micromamba root", limit=2700),
     light(
@@ -39,7 +38,7 @@ RELEASE_CHECK = [
     ),
     light(
         "addresses",
-        330,
+        245,
         "-m soak.hosts.addresses",
         "nspawn debootstrap micromamba root",
         limit=2700,
@@ -66,18 +65,20 @@ RELEASE_CHECK = [
     light("links", 550, "-m soak.links", "envoy iproute2"),
     light(
         "automation",
-        240,
+        170,
         "-m soak.hosts.automation",
         "nspawn debootstrap micromamba root",
         limit=2700,
     ),
+    light("kubernetes", 990, "-m kube", NODE, limit=3600),
     light("rotations", 320, "-m soak.rotations", "envoy"),
     light("kubernetes-sync", 265, "-m soak.kubernetes_sync"),
     light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-secondary-first", 300, f"{DATACENTERS} --first dc2 --servers 1", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),
     light("damaged-data", 200, "-m support.damage_sweep --sample 8"),
-    light("kubernetes", 600, f"{KUBE} chart mesh", NODE, limit=2700),
+    # Long after `tests`, whose demo may take the default port of the agent.
+    light("lowest", 340, "-m soak.lowest"),
     light("mutants", 250, "-m soak.mutants --jobs 1"),
     light("nomad", 260, "-m soak.nomad", "envoy oldest_envoy curl iptables root"),
     light("years", 100, "-m soak.years --servers 1"),
@@ -86,7 +87,9 @@ RELEASE_CHECK = [
     light("locks", 150, "-m soak.locks"),
     light("small-install", 120, "-m soak.small_install", "history"),
     light("vault-ca", 120, "-m soak.vault_ca"),
+    light("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
     light("spring", 60, "-m soak.spring", "maven", limit=900),
+    light("sidecars", 45, "-m soak.sidecars"),
     light("go-client", 40, "-m soak.go_client", "go", limit=900),
     light("init-changes", 40, "-m soak.init_changes", "root"),
 ]
@@ -106,7 +109,6 @@ SOAK = [
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
     Part("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
-    Part("kubernetes-recovery", 450, f"{KUBE} recovery", NODE, limit=2700),
     Part("live-move", 800, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]

@@ -77,7 +77,7 @@ def main() -> int:
             install(venv, Path(scratch))
         # old libraries may warn of each other
         pytest = [venv / "bin/pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
-        everything = [*pytest, *TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
+        everything = [*pytest, *TESTS, "--timeout", "300"]
         everything += ["--pass=quick", "--ignore", BROWSER_TESTS, "--deselect", NEEDS_SCHEMATHESIS]
         tour = [venv / "bin/lictor", "demo", "-tour"]
         variables = os.environ | {"PATH": f"{venv}/bin{os.pathsep}{os.environ['PATH']}"}
