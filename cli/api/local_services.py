@@ -13,7 +13,9 @@ PATH_REFUSALS = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.BAD_REQUEST)
 
 
 def put_service(agent: HTTPClient, action: str, id_: str, query: Query | None = None) -> None:
-    """``PUT /v1/agent/service/ACTION/ID``, with ``?path-rest`` if no path can hold the ID.
+    """Send ``PUT /v1/agent/service/ACTION/ID`` to the local agent.
+
+    An ID that a URL's path cannot hold is sent in the query parameter ``path-rest`` instead.
 
     Raises:
         AgentError: the agent refuses, or cannot be reached.

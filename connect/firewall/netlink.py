@@ -21,12 +21,12 @@ _PAYLOAD: Final = 9
 
 
 def attribute(kind: int, value: bytes) -> bytes:
-    """An attribute of a message."""
+    """Encode a netlink attribute: its length, ``kind``, and ``value`` padded to four bytes."""
     return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
 
 
 def ask(protocol: int, kind: int, flags: int, body: bytes) -> list[bytes]:
-    """Send one request, and return the messages of the answer."""
+    """Send one netlink request to the kernel, and return the messages of the answer."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
         return _exchange(link, kind, flags, body)
 
@@ -44,7 +44,10 @@ def _exchange(link: socket.socket, kind: int, flags: int, body: bytes) -> list[b
 
 
 def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[int, bytes]]:
-    """The kind and content of each message, or with another ``header`` of each attribute."""
+    """Split ``data`` into netlink messages, and yield the kind and the content of each.
+
+    Given the ``header`` of an attribute, the function splits attributes instead.
+    """
     while data:
         length, kind, *_ = header.unpack_from(data)
         yield kind, data[header.size : length]
@@ -52,7 +55,7 @@ def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[in
 
 
 def route_locally(address: str) -> None:
-    """Deliver the packets for ``address`` here, although no interface has it."""
+    """Add a route that delivers packets for ``address`` locally, though no interface has it."""
     packed = ip_address(address).packed
     family = socket.AF_INET if len(packed) == 4 else socket.AF_INET6
     main_table, static, host_scope, local = 254, 4, 254, 2
@@ -65,7 +68,10 @@ def route_locally(address: str) -> None:
 
 
 def packet_log(group: int) -> socket.socket:
-    """A socket that receives the packets which rules log to ``group``, also without privilege."""
+    """Open a socket that receives the packets which firewall rules log to the nflog ``group``.
+
+    The socket keeps working after the process has dropped its privileges.
+    """
     link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     try:
         bind = struct.pack("!BBH", 0, 0, group) + attribute(1, b"\x01")
@@ -77,7 +83,7 @@ def packet_log(group: int) -> socket.socket:
 
 
 def logged_ports(data: bytes) -> Iterator[int]:
-    """The destination port of each packet in what :func:`packet_log` has received."""
+    """Yield the destination port of each packet in ``data`` from a :func:`packet_log` socket."""
     for _, message in _messages(data):
         packet = dict(_messages(message[4:], struct.Struct("=HH"))).get(_PAYLOAD)
         if packet:

@@ -11,18 +11,28 @@ from functools import lru_cache
 from typing import Final
 
 FIXED_SOURCES: Final = ("192.0.0.8", "100::8")
-"""The source addresses of a caller that has no stand-in. Source: RFC 7600 and RFC 6666."""
+"""The IPv4 and IPv6 source that an application sees if the caller's address cannot be shown.
+
+Source: RFC 7600 and RFC 6666.
+"""
 
 
 def stand_in_prefixes(addresses: Iterable[str]) -> dict[str, str]:
-    """Map the /16 prefix of each of a container's IPv4 ``addresses`` to its stand-ins' prefix."""
+    """Assign a loopback prefix, such as ``127.128``, to each /16 network of ``addresses``.
+
+    ``addresses`` are a container's own. For a caller in one of those networks, the sidecar dials
+    the application from the loopback prefix, and the kernel restores the caller's prefix.
+    """
     own = sorted({each.rsplit(".", 2)[0] for each in addresses if ":" not in each})
     return {prefix: f"127.{number}" for number, prefix in zip(range(128, 255), own, strict=False)}
 
 
 @lru_cache(maxsize=1024)
 def stand_in(caller: str, application: str, addresses: tuple[str, ...]) -> str:
-    """The address from which to dial ``application`` for ``caller``; empty if there is none."""
+    """The loopback address that represents ``caller`` when the sidecar dials ``application``.
+
+    Empty for IPv6, and for a caller outside the /16 networks of the container's ``addresses``.
+    """
     prefix, *rest = caller.rsplit(".", 2)
     found = stand_in_prefixes(addresses).get(prefix)
     return ".".join([found, *rest]) if found and ":" not in application else ""

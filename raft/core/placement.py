@@ -1,4 +1,4 @@
-"""Which voters have moved: they do not count like the others until their address is committed.
+"""Finds the Raft voters whose new address is not committed yet. Quorums count them differently.
 
 The process at a new address may be a clone, and its original may still vote elsewhere. So a quorum
 is a majority of the voters at their committed addresses, or else all voters (``quorum.py``). Two
@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 def moved_voters(core: Core, present: Mapping[int, str]) -> frozenset[int]:
-    """The voters that have moved. ``present`` has the address that each member speaks from."""
+    """The voters whose committed address differs from their present or their proposed address.
+
+    ``present`` has the address from which each member sends its messages.
+    """
     log, configuration = core.log, core.configuration
     first = max(log.applied, log.base_index) + 1
     proposed = {

@@ -20,13 +20,14 @@ from .stream import Frames, Stream
 CONNECT_TIMEOUT: Final = 2.0
 
 PROBE_TIMEOUT: Final = 1.0
-"""Seconds that a member has to answer at its address, while a handshake from another one waits."""
+"""Seconds that a member has to answer a probe, which checks whether it has left its address."""
 
 PROBE: Final = "not "
-"""Begins the address in a probe's handshake, whose sender is 0.
+"""The prefix of the address field that marks a handshake as a probe. A probe's sender ID is 0.
 
-A member that advertises the rest of that address refuses the probe: its host may answer at both its
-former and its present address.
+The rest of the field is the address to which the member claims to have moved. A member that
+advertises that address refuses the probe, since its host may answer at both its former and its
+present address.
 """
 OWN_ADDRESS: Final = "that is its address"
 
@@ -38,9 +39,9 @@ class Found(Enum):
 
     MEMBER = auto()
     GONE = auto()
-    """A closed port, another member, or the member itself at its new address."""
+    """The probe found a closed port, another member, or the member advertising its new address."""
     REFUSAL = auto()
-    """A process that did not say who it is."""
+    """The probe was refused by a process that did not say which member it is."""
     NOTHING = auto()
 
 
@@ -52,7 +53,7 @@ _FOUND_BY_REASON: Final = {
 
 
 class Dialer:
-    """The outbound handshakes of one member. It keeps its open streams in ``streams``."""
+    """Dials other Raft members and does the handshake. Open streams are recorded in ``streams``."""
 
     def __init__(
         self,
@@ -68,7 +69,7 @@ class Dialer:
         self._streams = streams
 
     async def probe(self, member: int, address: str, other: str) -> Found:
-        """Look for ``member`` at ``address``. For ``other``, see :data:`PROBE`."""
+        """Find out whether ``member``, which claims the address ``other``, is at ``address``."""
         opening = self._handshake.open(to=member, address=PROBE + other)
         try:
             async with self._clock.timeout(PROBE_TIMEOUT):
@@ -88,7 +89,9 @@ class Dialer:
         lost: asyncio.Event,
         on_frames: OnFrames,
     ) -> Stream:
-        """A stream with a completed handshake. Failures that need an operator are logged.
+        """Connect to ``address``, and return the stream once its handshake is complete.
+
+        Failures that need an operator are logged.
 
         Raises:
             OSError: the address is invalid or unreachable, or the stream has ended.
@@ -146,7 +149,7 @@ class Dialer:
 
 
 class _Attempt:
-    """The frames of one outbound stream: its handshake, and then those for ``on_frames``."""
+    """Completes an outbound stream's handshake, and then passes its frames to ``on_frames``."""
 
     def __init__(self, opening: OutboundHandshake, on_frames: OnFrames) -> None:
         self._opening = opening
@@ -155,7 +158,7 @@ class _Attempt:
         self.rejection: tuple[Reason, str] | None = None
 
     def receive(self, stream: Stream, frames: Frames) -> None:
-        """Take frames from the peer."""
+        """Continue the handshake with the peer's ``frames``; pass on those that follow it."""
         if not stream.established:
             self._continue(stream, frames.pop(0))
         if frames and stream.established and self._on_frames is not None:

@@ -1,4 +1,4 @@
-"""Decides which address is a member's when it has two: it has moved, or one is a clone.
+"""Decides whether a Raft member that appears at a second address has moved or is a clone.
 
 Each member talks to only one address of an ID. These rules keep a clone from taking the place of an
 original that answers. ``core/placement.py`` keeps the log safe from any other clone.
@@ -23,9 +23,12 @@ from .dialer import Found
 from .handshake import NOT_MOVED
 
 CLONE_PROOF: Final = 1.0
-"""Seconds for which two addresses must both be in use. A restart can overlap for a moment."""
+"""Seconds that a member must be seen at two addresses before the second counts as a clone.
+
+A restart can overlap with the old process for a moment.
+"""
 CLONE_MEMORY: Final = 60.0
-"""Seconds without a claim after which a clone counts as stopped."""
+"""Seconds without a connection attempt after which a clone counts as stopped."""
 
 Probe = Callable[[int, str, str], Awaitable[Found]]
 """Looks for a member at an address; see :meth:`.dialer.Dialer.probe`."""
@@ -33,7 +36,7 @@ Probe = Callable[[int, str, str], Awaitable[Found]]
 
 @dataclass(slots=True)
 class _Rival:
-    """An address that claimed a member while that member answered at its own."""
+    """A second address that used a member's ID while the member still answered at its known one."""
 
     since: float
     claimed_at: float
@@ -41,7 +44,7 @@ class _Rival:
 
 
 class Moves:
-    """What one member knows of the addresses of its peers, and they of its own."""
+    """Judges the address changes of peers, and tracks which peers refuse this member's address."""
 
     def __init__(
         self,
@@ -58,18 +61,18 @@ class Moves:
         self._probe = probe
         self._rivals: dict[tuple[int, str], _Rival] = {}
         self._former: dict[int, str] = {}
-        """The address that each member has moved from. An original may return there."""
+        """The address that each member has moved from, where a clone's original may return."""
         self.refused_by: set[int] = set()
-        """The peers that have this member at another address, and refuse this one."""
+        """The peers that know this member at another address, and refuse its present address."""
 
     def is_shut_out(self, address: str) -> bool:
-        """Whether this member, which is at ``address``, must take no part (A2)."""
+        """Whether this member must stay out of Raft, as a peer refuses its ``address`` (A2)."""
         configuration = self._configuration()
         is_refused = not self.refused_by.isdisjoint(configuration.members)
         return is_refused and configuration.address(self._own()) != address
 
     async def refusal(self, member: int, claimed: str) -> str:
-        """Why ``member`` does not move to the address ``claimed``; empty if it does."""
+        """The reason to refuse ``member`` at the new address ``claimed``; empty to accept it."""
         configuration, held = self._configuration(), self._address_of(member)
         if not held or claimed in (held, configuration.address(member)):
             return ""

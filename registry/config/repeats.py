@@ -1,6 +1,6 @@
-"""Keys that one configuration file gives twice: whether the value that is lost restricted access.
+"""Finds keys that a configuration file sets twice, where the overridden value restricted access.
 
-The last value counts, as in Consul. A file in which that drops a restriction is refused. Pure.
+The last value counts, as in Consul. A file is refused if that rule drops a restriction. Pure.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Repeat(NamedTuple):
     lost: Any
 
     def as_file(self) -> dict[str, Any]:
-        """A parsed file that has only the lost value."""
+        """Build a parsed configuration file that sets only this key, to the overridden value."""
         found = {self.key: self.lost}
         for parent in reversed(self.parents):
             found = {parent: found}
@@ -36,7 +36,7 @@ class Repeat(NamedTuple):
 
 
 def repeats_in(value: Any, parents: tuple[str, ...] = ()) -> Iterator[Repeat]:
-    """The repeats in a parsed file, also those inside a lost value."""
+    """Yield each overridden value of a repeated key in a parsed file, at any depth."""
     if isinstance(value, list):
         for item in value:
             yield from repeats_in(item, parents)
@@ -119,11 +119,14 @@ _WIDENS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     r"ports\.(http|grpc|dns)": _opens_port,
     r"unix_sockets\.mode": _wider_mode,
 }
-"""By a pattern of settings: whether a second value permits something that the first did not."""
+"""For each pattern of setting names, a test whether the last value permits more than the first."""
 
 
 def drops_restriction(repeat: Repeat, lost: dict[str, Any], kept: dict[str, Any]) -> bool:
-    """Whether a repeated key drops a restriction in its value ``lost``. ``kept`` is the file."""
+    """Whether a key that is set twice loses an access restriction through its last value.
+
+    ``lost`` has the settings with only the overridden value, and ``kept`` has the file's settings.
+    """
     if folded((*repeat.parents, repeat.key)[0]) == "configentries":
         return _widens_entry(repeat)
     lost, kept = dict(lost), dict(kept)

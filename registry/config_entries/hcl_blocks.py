@@ -16,7 +16,7 @@ REFINED: Final[dict[type, Mapping[str, Any]]] = {
     Mesh: field_types(MeshSettings),
     EnvoyExtension: {"arguments": LuaArguments | AuthzArguments},
 }
-"""The types of the fields that are stored as opaque maps."""
+"""The real types of the config entry fields that are stored as untyped maps."""
 
 BODIES: Final[dict[str, type]] = {name: kind.body for name, kind in KINDS.items()}
 
@@ -24,7 +24,10 @@ BODIES: Final[dict[str, type]] = {name: kind.body for name, kind in KINDS.items(
 def entry_document(
     parsed: Any, types: Mapping[str, type] = BODIES, *, is_lenient: bool = False
 ) -> Any:
-    """A parsed entry as JSON values, by the type of its kind. Raises as ``Converter.convert``."""
+    """Convert a config entry from parsed HCL to JSON values, guided by the type of its kind.
+
+    Raises ValueError if a key has two values, or if a deny has two ``HTTP`` blocks.
+    """
     kind = parsed.get("Kind", parsed.get("kind")) if isinstance(parsed, dict) else None
     document = Converter(REFINED, is_lenient).convert(parsed, types.get(str(kind), Any))
     _refuse_narrowed_denies(parsed)
@@ -32,7 +35,10 @@ def entry_document(
 
 
 def _refuse_narrowed_denies(value: Any) -> None:
-    """Two ``HTTP`` blocks read as two denies, but combined they deny only what matches both."""
+    """Raise ValueError for a deny permission with two ``HTTP`` blocks.
+
+    The blocks read as two denies, but once combined they deny only the requests that match both.
+    """
     for each in value if isinstance(value, list) else ():
         _refuse_narrowed_denies(each)
     if isinstance(value, dict):

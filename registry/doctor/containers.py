@@ -1,4 +1,4 @@
-"""Checks of the containers that a Docker sync has put into the mesh, which has all their ports."""
+"""The doctor's checks of the ports of containers that a Docker sync has put into the mesh."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ class Container(NamedTuple):
 
 
 def containers_in(instances: Iterable[CheckServiceNode]) -> Iterator[Container]:
-    """The containers of the mesh. One that exposes no port has only its sidecar in the catalog."""
+    """Yield the mesh's containers, found by their sidecars among the catalog's ``instances``.
+
+    A container that exposes no port has only its sidecar in the catalog.
+    """
     for each in metered(instances):
         if each.service.kind == PROXY and (name := (each.service.meta or {}).get(CONTAINER_NAME)):
             yield Container(name, each.node.name, each.service.proxy.destination_service_name, each)
@@ -104,7 +107,7 @@ def _ports(container: Container, key: str) -> list[str]:
 
 
 def _general_deny(service: str, rules: list[Rule], *, default: bool) -> str:
-    """The wildcard or default that denies some caller of ``service``; empty if none does."""
+    """Name the wildcard intention or default policy that denies a caller of ``service``, if any."""
     by_source: dict[str, list[Rule]] = defaultdict(list, {WILDCARD: []})
     for each in metered(rules):
         by_source[each.source].append(each)

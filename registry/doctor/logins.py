@@ -1,4 +1,4 @@
-"""The check for binding rules that give every Kubernetes namespace the same identities."""
+"""The doctor's check for binding rules that give all Kubernetes namespaces the same identities."""
 
 from __future__ import annotations
 

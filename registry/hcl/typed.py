@@ -18,12 +18,12 @@ from .parser import Blocks, Name, given_twice
 
 
 def folded(key: str) -> str:
-    """``key`` in the form that all spellings of a field share."""
+    """Lower-case ``key`` and drop its underscores, so that a field's spellings compare equal."""
     return key.replace("_", "").lower()
 
 
 def plain(value: Any) -> Any:
-    """Converts the blocks in a value without a type: one block to an object, several to a list."""
+    """Convert HCL of unknown type to JSON values: one block to an object, several to a list."""
     if isinstance(value, Blocks) and len(value) == 1:
         return plain(value[0])
     if isinstance(value, list):
@@ -35,23 +35,28 @@ def plain(value: Any) -> Any:
 
 @cache
 def field_types(struct: Any) -> dict[str, Any]:
-    """The type of each field of ``struct``, by folded name."""
+    """The type of each field of ``struct``, by the field's lower-case name without underscores."""
     return {folded(each.encode_name): each.type for each in msgspec.structs.fields(struct)}
 
 
 @dataclass(frozen=True)
 class Converter:
-    """Converts values that were parsed with ``located``. It leaves type errors to the decoder."""
+    """Converts HCL, parsed with the option ``located``, to JSON values. It does not check types."""
 
     refined: Mapping[type, Mapping[str, Any]] = field(default_factory=dict)
-    """For a struct with opaque fields: the types that those fields are decoded to later."""
+    """For each struct with untyped fields, the types to which those fields are decoded later."""
     is_lenient: bool = False
-    """For an agent's file: a key keeps its last value in one block, and :func:`plain` converts
-    the values without a type, and an empty block, which the decoder takes for an empty list.
+    """Whether to apply the looser rules of an agent's configuration file.
+
+    A key that is repeated in one block keeps its last value. :func:`plain` converts untyped values
+    and empty blocks; the decoder takes an empty block for an empty list.
     """
 
     def convert(self, value: Any, hint: Any = Any) -> Any:
-        """``value``, of the type ``hint``. Raises ValueError if a key has two values."""
+        """Convert ``value`` to JSON values of the type ``hint``.
+
+        Raises ValueError if a key has two values.
+        """
         if not isinstance(value, dict | list) or (
             self.is_lenient and (hint is Any or value == [{}])
         ):

@@ -1,4 +1,4 @@
-"""Finds out whether the other servers have this one at its present address."""
+"""Finds out whether the other servers know this server's present address."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ SURVEY_PAUSES: Final = (0.25, 2.0)
 
 
 class AddressSurvey:
-    """Asks each of the other ``servers`` until its gossip has this server at its address.
+    """Asks each of the other ``servers`` until its member list has this server's present address.
 
-    A server of release 0.5.0 takes 30 s or more, and meanwhile sends Raft's messages to the former
-    address. A server that does not answer is down, and will learn the address when it returns.
+    A server of release 0.5.0 takes 30 s or more to learn a new address, and meanwhile sends Raft's
+    messages to the former address. A server that does not answer is down, and will learn the
+    address when it returns.
     """
 
     def __init__(self, clock: Clock, pool: Pool, servers: Callable[[], Sequence[Member]]) -> None:
@@ -39,17 +40,20 @@ class AddressSurvey:
 
     @property
     def is_known(self) -> bool:
-        """Whether every other server that answers has this one at its address, or has had it."""
+        """Whether all other servers that answer know this server's address, or once knew it."""
         answered = self._agreeing | self._silent
         return self._was_known or all(each.name in answered for each in self._servers())
 
     def note(self, event: MemberEvent) -> None:
-        """Follow a change of a server."""
+        """Wake the survey when ``event`` says that a server has joined."""
         if event.change is MemberChange.JOIN:
             self._changed.set()
 
     async def run(self) -> None:
-        """Ask until all agree. A server that joins later learns only the present address."""
+        """Ask the other servers until all that answer know this server's address.
+
+        A server that joins later learns only the present address, and need not be asked.
+        """
         backoff = Backoff(*SURVEY_PAUSES)
         while not self._was_known:
             self._changed.clear()

@@ -1,4 +1,4 @@
-"""Joins a pool through many addresses, of which some may be silent."""
+"""Joins a gossip pool through several addresses, without waiting for each that does not answer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ JOIN_HEAD_START: Final = 0.25
 
 
 async def in_turn(attempts: Iterable[Coroutine[Any, Any, T]], clock: Clock) -> list[T]:
-    """The results of ``attempts``. One that is slow does not hold up the next."""
+    """Start ``attempts`` one after another, and return all their results.
+
+    An attempt that takes longer than :data:`JOIN_HEAD_START` continues beside the next attempt.
+    """
     tasks: list[asyncio.Task[T]] = []
     try:
         for attempt in attempts:
@@ -38,7 +41,7 @@ async def in_turn(attempts: Iterable[Coroutine[Any, Any, T]], clock: Clock) -> l
 
 
 class Joiner:
-    """The joins of one pool. ``default_port`` is for an address that has none."""
+    """Joins one gossip pool to other members. ``default_port`` is for an address without a port."""
 
     def __init__(self, runtime: Runtime, default_port: int) -> None:
         self._runtime = runtime
@@ -48,7 +51,7 @@ class Joiner:
     async def join(
         self, serf: Serf, driver: Driver, addresses: Iterable[str], *, ignore_old: bool
     ) -> tuple[int, list[str]]:
-        """Return how many members were reached, and an error text for each that was not.
+        """Join through ``addresses``; return how many members were reached, and the errors.
 
         Raises:
             JoinFailed: none was reached.
@@ -89,9 +92,10 @@ class Joiner:
         return joined, failures
 
     async def _targets(self, to: Address, *, own: Address) -> list[Address]:
-        """Each address of a name that stands for several members, of which this may be the first.
+        """Resolve ``to`` into all its addresses if it has several; otherwise return ``to`` itself.
 
-        Only addresses of the family of ``own`` count, because one member may have both kinds.
+        A name may stand for several members, and its first address may be this member's own. Only
+        addresses of the IP family of ``own`` count, because one member may have both kinds.
         """
         host, port = to
         is_ipv6 = ":" in own[0]

@@ -1,7 +1,8 @@
-"""The records that users have written, by name and without their content. Pure.
+"""An inventory lists the records that users have written, by name and without content. Pure.
 
-A server that replaces Consul's saves the inventory of the import, so that the way back to Consul
-can list the writes that it undoes. Only one server has the snapshot that was imported.
+A server that replaces a Consul server saves the inventory of the imported state, so that a return
+to Consul can list the writes that would be lost. The imported snapshot cannot serve for that list,
+because only one server has it.
 """
 
 from __future__ import annotations
@@ -15,16 +16,19 @@ from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
 
 IMPORTED_FILE: Final = "imported.json"
-"""In the data directory."""
+"""The file, in the data directory, with the inventory of the state imported from Consul."""
 QUERY_ID_CHARACTERS: Final = 13
-"""The whole ID of a prepared query would give access to it."""
+"""How much of a prepared query's ID is listed. The whole ID would give access to the query."""
 
 Inventory: TypeAlias = dict[str, dict[str, int]]
-"""For each kind of record, the modify index of each name."""
+"""For each kind of record, a map from a record's name to the record's modify index."""
 
 
 def inventory(state: State) -> Inventory:
-    """The inventory of ``state``. It omits sessions, and what agents register again."""
+    """List the name and modify index of each record in ``state`` that a user has written.
+
+    Sessions are left out, and so are the nodes, services and checks that agents register again.
+    """
     external = {name.lower() for name in external_nodes(state)}
     tables: dict[str, Table[Any]] = {
         "key": state.kv,
@@ -58,7 +62,7 @@ def inventory(state: State) -> Inventory:
 
 
 def changed_records(before: Inventory, after: Inventory) -> Iterator[str]:
-    """A line for each record that differs. Those that give access come last."""
+    """Yield a line for each added, changed or deleted record. ACL records come last."""
     for kind, new in after.items():
         old = before.get(kind, {})
         for name in sorted(old.keys() | new.keys()):

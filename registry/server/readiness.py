@@ -1,4 +1,7 @@
-"""Whether a server is ready, for ``/v1/lictor/ready``. One may be stopped when all are. Pure."""
+"""Decides whether a server is ready, for ``/v1/lictor/ready``. Pure.
+
+When all servers are ready, one server may be stopped.
+"""
 
 from __future__ import annotations
 
@@ -32,12 +35,12 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True):
     has_storage_fault: bool
     is_read_replica: bool
     is_known: bool
-    """Whether the other servers' gossip has it at its address."""
+    """Whether the other servers' member lists have this server's present address."""
     is_reached: bool
     awaits_removal: bool
     is_shut_out: bool = False
     has_moved_voter: bool = False
-    """Whether the address of a voter is not committed. It matters only without a leader."""
+    """Whether a voter's new address is not yet committed. Used only while there is no leader."""
 
 
 def server_unready(state: ServerState) -> str:

@@ -41,12 +41,12 @@ def command_line(template: str, *values: object) -> str:
 
 
 def join(words: Iterable[str]) -> str:
-    """The command line of ``words``, which are ready to be executed, flags included."""
+    """Quote each of ``words`` for a shell, and join them in their order into a command line."""
     return " ".join(map(quote, words))
 
 
 def quote(word: str) -> str:
-    """``word`` as one argument."""
+    """Quote ``word``, if necessary, so that a shell reads it as one literal argument."""
     if _PLAIN.fullmatch(word):
         return word
     # No argument can hold a NUL, and a shell would cut the word there, to another's name.

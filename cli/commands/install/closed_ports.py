@@ -1,4 +1,4 @@
-"""Finds the ports that a firewall closes between this host and the servers, a sentence each."""
+"""Finds the ports that a firewall closes between this host and the servers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MAX_ASKED: Final = 3
 
 
 def closed_own_ports(config: AgentConfig) -> list[str]:
-    """The ports of this host's agent that servers have tried, and that none has connected to."""
+    """Ask servers to connect to this agent's ports; return a warning for each unreachable port."""
     held = read_credentials(config.data_dir, Path.read_bytes)
     return asyncio.run(_closed_own_ports(config, held)) if held else []
 
@@ -53,7 +53,10 @@ async def _closed_own_ports(config: AgentConfig, held: Credentials) -> list[str]
 
 
 def closed_primary_ports(config: AgentConfig) -> list[str]:
-    """The WAN gossip ports of the primary's servers, if this server connects to none of them."""
+    """Try the WAN gossip ports of the primary datacenter's servers.
+
+    Returns a warning for each port that was tried, or no warning if any port accepts a connection.
+    """
     held, problems = read_credentials(config.data_dir, Path.read_bytes), []
     for address in held.grant.placement.join_wan[:MAX_ASKED] if held else ():
         try:

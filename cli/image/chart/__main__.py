@@ -1,4 +1,4 @@
-"""Repeats the chart's set-up for as long as the pod runs. A round writes only what differs."""
+"""Repeats the cluster's set-up for as long as the pod runs, and writes only what has changed."""
 
 from __future__ import annotations
 
@@ -23,12 +23,15 @@ from .namespace import API_SERVER, Secret
 from .pod_tokens import delete_orphaned_tokens, running_pods
 
 STATE: Final = Path("/run/lictor")
-"""Has the token and the CA for commands in this pod, and the readiness probe's file."""
+"""The folder with the token and the CA for commands in this pod, and the readiness probe's file."""
 DONE: Final = "The cluster is set up"
 
 
 def run_round(wanted: Any) -> None:
-    """Make the cluster and the Secrets what ``wanted`` says. Raises as :func:`main` expects."""
+    """Set the cluster and its Kubernetes Secrets up once, from the chart's settings ``wanted``.
+
+    Raises AgentError, Failure or OSError.
+    """
     management = Secret("lictor-management")
     if not management.files:
         create_secrets(management, wanted["init"])
@@ -58,7 +61,7 @@ def run_round(wanted: Any) -> None:
 
 
 def main(settings: Path) -> None:
-    """Run rounds, and log each outcome that differs from the previous one."""
+    """Repeat the cluster's set-up forever, and log the outcome whenever the outcome changes."""
     last = ""
     while True:
         try:

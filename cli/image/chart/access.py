@@ -1,4 +1,4 @@
-"""Keeps the chart's tokens, its auth method, and the invitation of the nodes' agents."""
+"""Creates and updates the Helm chart's ACL tokens, auth method, and invitation for node agents."""
 
 from __future__ import annotations
 
@@ -14,11 +14,14 @@ from lictor.registry.model.host_api import InvitationInfo, NewInvitation
 OWNED: Final = "Kept by the Helm chart"
 INVITATIONS: Final = "/v1/lictor/invitations"
 RENEW_BEFORE: Final = 15 * 24 * 3600
-"""Seconds: half the lifetime of a group's invitation."""
+"""An invitation is replaced when it has this many seconds left, which is half of its lifetime."""
 
 
 def ensure_token(cluster: HTTPClient, name: str, rules: str) -> bytes:
-    """The secret of a token with the policy ``name``. Empty ``rules`` delete the token."""
+    """Create or update the policy ``name`` and a token that has it; return the token's secret.
+
+    With empty ``rules``, delete the token and return no bytes.
+    """
     accessor = str(uuid5(NAMESPACE_URL, name))  # so that an interrupted round leaves no second one
     token = _read(cluster, f"token/{accessor}")
     if not rules:
@@ -58,7 +61,11 @@ def ensure_login(
 def ensure_invitation(
     cluster: HTTPClient, wanted: object, held: Mapping[str, bytes], signer: str
 ) -> dict[str, bytes]:
-    """The invitation in ``held`` while it is fresh and of the CA ``signer``, or else a new one."""
+    """Return the Secret's entries for a valid invitation, with which node agents enroll.
+
+    ``held`` has the present entries. A new invitation is created from ``wanted`` if the present one
+    expires soon, is unknown, or was not made under the CA key ``signer``.
+    """
     for each in cluster.get(INVITATIONS).decode(list[InvitationInfo]):
         label = f"{each.id} {signer}".encode()
         if label == held.get("invitation-id") and each.expires_at - time() > RENEW_BEFORE:

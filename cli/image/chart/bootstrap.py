@@ -1,4 +1,7 @@
-"""Starts the cluster with ``lictor init``, whose directory waits in the management Secret.
+"""Starts a new cluster with ``lictor init``.
+
+The directory that ``lictor init`` writes is stored in the Secret ``lictor-management`` until the
+servers have the CA.
 
 Invariants
     I1  One write stores all new secrets, before any server has them. So an interrupted set-up
@@ -27,7 +30,10 @@ MARK: Final = "lictor/has-cluster"
 
 
 def finish_bootstrap(secret: Secret) -> None:
-    """Hand the CA to the servers, if ``secret`` has the directory. Raises Failure or OSError."""
+    """Hand the CA to the servers, if ``secret`` still has the directory from ``lictor init``.
+
+    The directory is then removed from ``secret``. Raises Failure or OSError.
+    """
     if ARCHIVE not in secret.files:
         return
     mark_volumes()

@@ -19,7 +19,7 @@ LABELS: Final = {"app.kubernetes.io/name": "lictor"}
 
 
 class Missing(Failure):
-    """The object does not exist."""
+    """The requested Kubernetes object does not exist."""
 
 
 def request(method: str, path: str, body: object = None, *, accept: str = "*/*") -> Any:
@@ -48,7 +48,7 @@ def request(method: str, path: str, body: object = None, *, accept: str = "*/*")
 
 
 def chart_objects(kind: str) -> list[Any]:
-    """The chart's objects of ``kind``, such as ``pods``."""
+    """List the Helm chart's Kubernetes objects of ``kind``, such as ``pods``."""
     return list(request("GET", f"{kind}?labelSelector=app.kubernetes.io/name%3Dlictor")["items"])
 
 
@@ -61,7 +61,7 @@ def annotate(kind: str, target: Any, key: str, value: str) -> None:
 
 
 class Secret:
-    """A Secret as it was read. A write fails if another writer has changed the Secret since."""
+    """A copy of a Kubernetes Secret. A write fails if the Secret has changed since it was read."""
 
     def __init__(self, name: str) -> None:
         try:
@@ -72,7 +72,7 @@ class Secret:
         self.files = {key: b64decode(it) for key, it in stored.get("data", {}).items()}
 
     def write(self, files: dict[str, bytes]) -> None:
-        """Replace the content with ``files``, if they differ."""
+        """Store ``files`` as the Secret's whole content, unless nothing would change."""
         if files == self.files:
             return
         data = {key: b64encode(it).decode() for key, it in files.items()}

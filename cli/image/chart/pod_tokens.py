@@ -14,11 +14,14 @@ from lictor.sync.pods.names import AUTH_METHOD, LABEL, UID_META
 from .namespace import request
 
 LEEWAY: Final = 60.0
-"""Seconds past a pod's ``deletionTimestamp`` after which Kubernetes rejects its tokens too."""
+"""Seconds after a pod's ``deletionTimestamp`` from which the pod counts as gone.
+
+From then on, Kubernetes also rejects the pod's service account tokens.
+"""
 
 
 def running_pods() -> list[Any]:
-    """The metadata of the injected pods that have not finished. Raises Failure or OSError."""
+    """List the metadata of the unfinished pods that have a sidecar. Raises Failure or OSError."""
     unfinished = "status.phase!%3DSucceeded,status.phase!%3DFailed"
     path = f"/api/v1/pods?labelSelector={LABEL}&fieldSelector={unfinished}"
     kind = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
@@ -26,7 +29,10 @@ def running_pods() -> list[Any]:
 
 
 def delete_orphaned_tokens(cluster: HTTPClient, list_pods: Callable[[], list[Any]]) -> None:
-    """Delete each token of a sidecar whose pod is gone. Raises AgentError, or as ``list_pods``."""
+    """Delete the ACL token of each sidecar whose pod is gone.
+
+    Raises AgentError, or the errors of ``list_pods``.
+    """
     # the tokens first: the later list then has the pod of each, unless that pod has ended
     tokens = cluster.get("/v1/acl/tokens", {"authmethod": AUTH_METHOD}).value()
     alive = {it["uid"] for it in list_pods() if not _is_overdue(it.get("deletionTimestamp"))}
@@ -40,7 +46,7 @@ def _is_overdue(deletion: str | None) -> bool:
 
 
 def _pod_of(description: str) -> str:
-    """The pod's UID in the description of a login; empty if the login was not a sidecar's."""
+    """Read the pod's UID from a token's description; empty if the token is not a sidecar's."""
     try:
         return str(json.loads(description.partition(": ")[2])[UID_META])
     except (ValueError, LookupError, TypeError):

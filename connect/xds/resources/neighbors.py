@@ -1,8 +1,9 @@
-"""The outbound listener of a container, which calls its neighbors at any port.
+"""Envoy's outbound listener for a container, which may call other containers at any port.
 
-A matcher picks the filter chain by address and then by port, and Envoy replaces it without a drain.
-Each address with a declared port has a chain of its own. Only its routes say whether it leads to
-one container or to the service, so a container that comes or goes changes no other chain.
+A matcher picks the filter chain by address and then by port, and Envoy replaces the matcher without
+a drain. Each address with a declared port has a chain of its own. Only the chain's routes say
+whether it leads to one container or to the service, so a container that comes or goes changes no
+other chain.
 """
 
 from __future__ import annotations
@@ -29,18 +30,24 @@ from .transparent import ORIGINAL_DESTINATION
 REFUSED: Final = "refused"
 """The filter chain without filters, whose connections Envoy closes."""
 PUBLIC_PORTS: Final = "public-ports"
-"""The filter chain that passes calls to the neighbors' public ports through, and logs them."""
+"""The filter chain that forwards and logs calls to other containers' public ports, without TLS."""
 NEVER_PASSED_THROUGH: Final = r"(127|24\d|25\d)\..*|::1"
-"""Loopback, where the listener itself is, and the virtual addresses."""
+"""The destinations that are never forwarded as outside traffic: loopback and virtual addresses."""
 
 
 def containers_part(by_host: Mapping[str, str]) -> Part:
-    """A part without resources, which has the proxy ID of each container by its addresses."""
+    """Wrap ``by_host``, each container's proxy ID by address, in a part that builds no resource.
+
+    The part only carries the map, which :func:`containers_in` reads back.
+    """
     return Part("containers", _no_resources, (by_host,))
 
 
 def containers_in(parts: Iterable[Part]) -> Mapping[str, str]:
-    """The argument of the :func:`containers_part` among ``parts``; empty without one."""
+    """Return each container's proxy ID by address, as :func:`containers_part` put it in ``parts``.
+
+    The map is empty if ``parts`` has no such part.
+    """
     found = (each.arguments[0] for each in parts if each.build is _no_resources)
     return cast("Mapping[str, str]", next(found, {}))
 
@@ -50,7 +57,7 @@ def _no_resources(_: object) -> Built:
 
 
 def with_other_ports(upstreams: Iterable[Upstream]) -> Iterator[Upstream]:
-    """``upstreams``; after each that has containers, a part for the calls to their other ports."""
+    """Yield ``upstreams``, adding an upstream for the undeclared ports of each one's containers."""
     for each in upstreams:
         if each.part and each.chain is None:  # an escape hatch is meant for the declared port
             yield replace(each, config={})
@@ -74,24 +81,27 @@ def with_other_ports(upstreams: Iterable[Upstream]) -> Iterator[Upstream]:
 
 
 def chain_suffixes(upstream: Upstream) -> list[str]:
-    """What follows the name of ``upstream`` in that of each of its filter chains and routes."""
+    """The suffixes that tell apart the names of the filter chains and routes of ``upstream``."""
     if upstream.part == OTHER_PORTS:
         return [f"@{OTHER_PORTS}"]
     return ([] if upstream.part else [""]) + [f"@{at}" for at in upstream.neighbor_addresses]
 
 
 class _Chains:
-    """The filter chains, and where addresses lead. The first has an address that several claim."""
+    """Collects the listener's filter chains, and which chain serves each destination address.
+
+    If several upstreams have the same address, the upstream that was added first gets it.
+    """
 
     def __init__(self, context: Context, added: Filters, public: str) -> None:
         self._context, self._added, self._public = context, added, public
         self.by_name: dict[str, JSON] = {REFUSED: {}}
         self.by_port: dict[str, dict[int, str]] = defaultdict(dict)
         self.by_host: dict[str, str] = {}
-        """For the ports that ``by_port`` lacks."""
+        """The name of the chain for each IP address, used at the ports that ``by_port`` lacks."""
 
     def add(self, upstream: Upstream) -> None:
-        """Add the chains for the IP addresses of ``upstream``."""
+        """Add the filter chains for the IP addresses of ``upstream``."""
         if upstream.part == OTHER_PORTS:
             name = self._chain(upstream, f"@{OTHER_PORTS}", ())
             for one in upstream.containers:
@@ -107,7 +117,10 @@ class _Chains:
             self._claim_port(to, self._chain(upstream, "", [to.host]))
 
     def claim(self, hosts: Iterable[str], name: str) -> None:
-        """Lead ``hosts`` to the chain ``name``."""
+        """Send calls to the IP addresses in ``hosts`` to the filter chain ``name``.
+
+        An address that already has a chain keeps that chain.
+        """
         for host in filter(is_ip, hosts):
             self.by_host.setdefault(canonical_host(host), name)
 
@@ -130,7 +143,7 @@ class _Chains:
 def outbound_listener(
     context: Context, port: int, upstreams: list[Upstream], added: Filters
 ) -> Built:
-    """The listener that the kernel redirects to, and the clusters that only it uses."""
+    """Build the listener for a container's redirected outgoing calls, and its own clusters."""
     passthrough = not context.mesh.transparent_proxy.mesh_destinations_only
     outside = ORIGINAL_DESTINATION if passthrough else REFUSED
     chains = _Chains(context, added, PUBLIC_PORTS if passthrough else REFUSED)
@@ -172,7 +185,10 @@ def outbound_listener(
 
 
 def _matcher(chains: _Chains, by_name: Mapping[int, JSON], outside: JSON) -> JSON:
-    """Every branch ends in a chain: Envoy's versions differ in where they go on without a match."""
+    """Build the matcher that picks a filter chain by destination address and port.
+
+    Every branch ends in a chain, because Envoy's versions differ in what they do without a match.
+    """
     reserved = (_matches("DestinationIP", _regex(NEVER_PASSED_THROUGH)), _use(REFUSED))
     unknown = _first_of([reserved], _lookup("DestinationPort", by_name, outside))
     hosts = {}
@@ -185,7 +201,7 @@ def _matcher(chains: _Chains, by_name: Mapping[int, JSON], outside: JSON) -> JSO
 
 
 def _requested(match: JSON) -> JSON:
-    """The predicate for a ``match`` of :func:`.host_names.filter_chains`."""
+    """Translate a ``filter_chain_match`` from :mod:`.host_names` into a matcher's predicate."""
     if names := match.get("server_names"):
         return _matches("ServerName", {"exact": names[0], "ignore_case": True})
     protocols = _regex(f"'({'|'.join(match['application_protocols'])})'")

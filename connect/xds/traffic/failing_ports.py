@@ -17,11 +17,11 @@ from . import fields
 
 
 class FailingPorts:
-    """Fed by the entries of TCP access logs, of both directions."""
+    """Tracks the container ports at which connections fail, from Envoy's TCP access logs."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.containers: Mapping[str, str] = {}
-        """The proxy ID of each container, by its addresses."""
+        """A map from each container's IP address to the container's proxy ID."""
         self._failures = PathFailures(now, memory=FAILURE_MEMORY)
 
     def note(self, common: Any, *, is_connected: bool) -> None:
@@ -33,7 +33,7 @@ class FailingPorts:
             self._failures.note((at.address, at.port_value), error)
 
     def lasting(self) -> tuple[UnreachedInstance, ...]:
-        """The ports for a report."""
+        """The container ports at which connections have failed for ``FAILING_FOR`` seconds."""
         return tuple(
             UnreachedInstance(address=host, port=port, error=it.error, proxy_id=proxy_id)
             for (host, port), it in sorted(self._failures.recent().items())

@@ -1,14 +1,14 @@
-"""Claims that a known node is at another address: a move, a clone, or outdated gossip.
+"""Checks gossip that puts a known member at another address: a move, a clone, or old gossip.
 
-Incarnations alone cannot tell these apart, because a restarted member counts from 1 again. So each
-member pings both addresses itself.
+Such a message is called a claim. Incarnations alone cannot tell the three cases apart, because a
+restarted member counts from 1 again. So each member pings both addresses itself.
 
 Invariants
     M1  A member keeps its address while it answers there, directly or through other members.
     M2  A claim with no higher incarnation counts only if the member answers at the claimed address.
     M3  The local member outbids a claim on its name once, so that two clones do not compete.
-    M4  An address that answered beside the member's own is a clone's. Like another node, it gets
-        the name only once that is free, and not during a pause or a restart of the original.
+    M4  An address that answered beside the member's own is a clone's. Like another node, a clone
+        gets the name only once the name is free, not while the original pauses or restarts.
 """
 
 from __future__ import annotations
@@ -32,31 +32,34 @@ MIN_CHECK_TIME: Final = 1.0
 """Seconds that a member has to answer at its address, or else ``probe_timeout``."""
 
 MAX_CLONES: Final = 4
-"""Clones that are remembered for one member."""
+"""The most clone addresses that are remembered for one member."""
 MAX_CLAIMS: Final = 1024
-"""Claims that are checked at the same time."""
+"""The most claims of a new address that are checked at the same time."""
 
 
 class ConflictListener(Protocol):
-    """Receives the claims that were not accepted."""
+    """Is told when a node's claim to a member's name, from another address, is rejected."""
 
     def conflicted(
         self, peer: Peer, claimed: Address, *, now: float, is_unanswered: bool = False
     ) -> None:
-        """A node at ``claimed`` uses the name of ``peer``."""
+        """Report that a node at the address ``claimed`` uses the name of ``peer``."""
 
 
 @dataclass(slots=True)
 class _Claim:
     alive: Alive
-    """The newest message that makes it."""
+    """The newest message that announces the member at the claimed address."""
     claimed: AddressCheck
     held: AddressCheck | None
-    """``None`` for a claim on the local member."""
+    """The ping of the member's known address; ``None`` if the claim is about the local member."""
 
 
 class Moves:
-    """Checks claims. ``accept`` moves a member, and ``refute`` raises the local incarnation."""
+    """Pings a member's known and claimed addresses, to decide whether the member has moved.
+
+    The callback ``accept`` records a move, and ``refute`` raises the local member's incarnation.
+    """
 
     def __init__(
         self,
@@ -88,7 +91,7 @@ class Moves:
 
     @property
     def may_be_clone(self) -> bool:
-        """Whether gossip has had this node elsewhere, and no member has probed it here yet."""
+        """Whether gossip has put this node at another address, and no member has probed it yet."""
         return self._is_claimed and not self._prober.reachability.was_probed
 
     def claim(self, peer: Peer, alive: Alive, address: Address, now: float) -> None:

@@ -1,6 +1,6 @@
-"""Whether the other members have the local one as alive, going by what they send to it.
+"""Infers from incoming messages whether the other members consider the local member alive.
 
-They probe only a member that they have as alive or suspect, and only at the address that they know.
+Members probe only a peer that they consider alive or suspect, and only at the address they know.
 """
 
 from __future__ import annotations
@@ -9,11 +9,14 @@ from math import inf
 from typing import Final
 
 MAX_PROBE_GAP: Final = 3
-"""In failure detection times. Probes come in random order, so long gaps occur."""
+"""The longest normal gap between incoming probes, as a multiple of the failure detection time.
+
+Probes come in random order, so long gaps occur.
+"""
 
 
 class Reachability:
-    """The times of the latest signs."""
+    """Records when the local member was last probed, answered, and called suspect or dead."""
 
     def __init__(self) -> None:
         self.probed_at = -inf
@@ -28,7 +31,10 @@ class Reachability:
         return self.probed_at > -inf
 
     def is_reached(self, *, detection_time: float, now: float) -> bool:
-        """Whether it counts as alive, in a pool that needs ``detection_time`` to find a failure."""
+        """Whether recent probes and answers show that the pool considers the local member alive.
+
+        ``detection_time`` is the seconds that the pool needs to detect a failed member.
+        """
         return (
             self.probed_at > max(self.accused_at, now - MAX_PROBE_GAP * detection_time)
             and max(self.probed_at, self.acked_at) > now - detection_time

@@ -1,4 +1,7 @@
-"""Lists the writes that the way back to Consul undoes. Functions raise Failure or OSError."""
+"""Lists the writes that are lost if a host returns from Lictor to Consul.
+
+The functions raise Failure or OSError.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ INCOMPLETE: Final = (
 
 
 def dropped_writes(consul: Replaced) -> Iterator[str]:
-    """What Lictor has, and Consul lacks: a line for each record."""
+    """Yield a line for each record that has changed since Lictor replaced Consul on this host."""
     if not (DATA / "node-id").exists():
         return
     with closing(SystemDisk()) as disk:
@@ -53,7 +56,7 @@ def dropped_writes(consul: Replaced) -> Iterator[str]:
 
 
 def since_import(now: State, data_dir: Path) -> list[str]:
-    """The records of ``now`` that differ from those that the cluster has imported."""
+    """Return a line for each record in ``now`` that has changed since the import from Consul."""
     if not now.restored_at:
         return []
     with system.as_owner_of(data_dir):

@@ -1,7 +1,8 @@
-"""Decides whether Consul may start again on a server whose Lictor did not start.
+"""Decides whether Consul may start again on a server where Lictor failed to start.
 
-Once another server of Lictor has heard this one's offer of its state, they may import without it,
-and serve. Consul on this host could then be part of a second cluster that also takes writes.
+A starting server offers Consul's state to the other Lictor servers. Once one of them has heard the
+offer, they may import the state and serve without this host. Restarting Consul here could then form
+a second cluster that also takes writes.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from .record import Replaced
 
 
 def state_holders(node: str, own: State, members: Iterable[Member]) -> list[str]:
-    """The other servers of Lictor that have, or can still import, the state of the server ``node``.
+    """Name the other Lictor servers that have, or can still import, the state of ``node``.
 
-    ``own`` is the state in its log, and ``members`` are the agents as its peers see them. Pure.
+    ``own`` is the state in the Raft log of the server ``node``. ``members`` are the agents that the
+    gossip peers of ``node`` list. Pure.
     """
     servers = [it for it in members if is_server(it)]  # those of Consul have no Raft ID
     names = {it.name for it in servers}
@@ -37,7 +39,7 @@ def state_holders(node: str, own: State, members: Iterable[Member]) -> list[str]
 
 
 def find_state_holders(consul: Replaced, config: AgentConfig) -> list[str]:
-    """The other servers that may have the state of this host, whose agent is stopped.
+    """Name the other Lictor servers that may have this host's state. The local agent is stopped.
 
     Raises Failure, StorageError or OSError.
     """

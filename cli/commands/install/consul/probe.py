@@ -1,6 +1,7 @@
-"""Tries what an agent does at its start, beside a running Consul. ``rehearsal`` runs it in a unit.
+"""A program that tries the agent's start-up steps while Consul still runs on the host.
 
-The program reads a :class:`Probe` from standard input, prints each problem, and then exits with 1.
+``rehearsal.py`` runs the program in a temporary systemd unit. The program reads a :class:`Probe`
+from standard input, prints each problem, and exits with 1 if there is any.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ from lictor.registry.config import AgentConfig, InvalidConfig
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent that is to start, and what Consul's process has."""
+    """The agent's program and configuration to try, and facts about the running Consul process."""
 
     program: str
     paths: tuple[str, ...]
     fragments: tuple[str, ...]
     ports: frozenset[int]
-    """The ports on which Consul listens, and which it frees when it stops."""
+    """The ports on which Consul listens. They become free when Consul stops."""
     variables: frozenset[str]
-    """The names in Consul's environment."""
+    """The names of Consul's environment variables."""
 
 
 def problems(probe: Probe) -> Iterator[str]:
-    """Why this process could not be the agent."""
+    """Yield each reason why the agent could not start with this process's user and sandbox."""
     try:
         subprocess.run([probe.program, "version"], stdout=subprocess.DEVNULL, check=True)  # noqa: S603
         import_module("lictor.daemon.main")
@@ -63,7 +64,7 @@ def _written_files(config: AgentConfig) -> list[tuple[str, str]]:
 
 
 def main() -> int:
-    """Run the probe, and return the exit code. With code 0, the printed lines are warnings."""
+    """Print the problems and return 1, or else print any warnings and return 0."""
     probe = msgspec.json.decode(sys.stdin.buffer.read(), type=Probe)
     if found := list(problems(probe)):
         echo(*found)

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Final
 
 _LISTENING: Final = {"tcp": "0A", "tcp6": "0A", "udp": "07", "udp6": "07"}
-"""The state of a socket that waits for callers, in each table."""
+"""The state code of a listening socket, for each socket table in ``/proc/PID/net``."""
 
 
 def environment(pid: int) -> dict[str, str]:
-    """The variables with which the process was started."""
+    """Read the environment variables with which the process ``pid`` was started."""
     rows = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
     return {name: value for name, _, value in (it.partition("=") for it in rows if it)}
 
@@ -32,7 +32,7 @@ def listening_ports(pid: int) -> frozenset[int]:
 
 
 def has_capabilities(program: str) -> bool:
-    """Whether ``setcap`` has given the file ``program`` any."""
+    """Whether ``setcap`` has given the file ``program`` any Linux capability."""
     try:
         return bool(os.getxattr(program, "security.capability"))
     except OSError:  # also on a file system without such attributes

@@ -1,8 +1,8 @@
-"""Finds out, while Consul still runs, whether Lictor could start in the place of its unit.
+"""Finds out, while Consul still runs, whether Lictor could start under Consul's systemd settings.
 
-Consul may have privileges that its unit does not give, from its binary or from a script, and its
-sandbox may lack what Lictor needs. So ``probe`` runs in a temporary unit with the same user,
-environment and sandbox. Functions raise Failure or OSError.
+Consul may get privileges from its binary or from a script, which Lictor would not inherit, and the
+sandbox of Consul's unit may lack what Lictor needs. So ``probe.py`` runs in a temporary unit with
+Consul's user, environment and sandbox. Functions raise Failure or OSError.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ LOW_PORTS: Final = "AmbientCapabilities=CAP_NET_BIND_SERVICE"
 FIRST_OPEN_PORT: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
 CREDENTIALS: Final = f"/run/credentials/{UNIT}"
-"""systemd removes this folder when Consul stops."""
+"""The folder of Consul's systemd credentials, which systemd removes when Consul stops."""
 _COMMAND: Final = re.compile(r"Exec(?!Paths)")
 _AUTOMATIC_VARIABLE: Final = re.compile(
     r"_|(OLD)?PWD|SHLVL|JOURNAL_STREAM|NOTIFY_SOCKET|\w+_DIRECTORY|WATCHDOG_.*"
@@ -40,7 +40,10 @@ _AUTOMATIC_VARIABLE: Final = re.compile(
 
 
 def with_low_ports(consul: Replaced, config: AgentConfig) -> Replaced:
-    """``consul`` with the capability to listen on a port such as 53, if the agent needs it."""
+    """Add ``CAP_NET_BIND_SERVICE`` to the unit settings in ``consul``, if the agent needs it.
+
+    An agent that is not root needs the capability to listen on a low port, such as 53.
+    """
     at = config.listeners
     addresses = (*at.dns, *at.http, *at.https, *at.grpc, *at.grpc_tls, at.serf_lan)
     ports = (*(it.port for it in addresses), config.ports.server, config.ports.serf_wan)
@@ -54,7 +57,10 @@ def with_low_ports(consul: Replaced, config: AgentConfig) -> Replaced:
 
 
 def probe_unit(consul: Replaced, folder: Path) -> str:
-    """The unit that runs ``probe`` with the files in ``folder``, and none of Consul's commands."""
+    """The text of a systemd unit that runs ``probe.py`` with the settings of Consul's unit.
+
+    The probe's input and output are files in ``folder``. Consul's own commands are left out.
+    """
     lines = (
         "[Service]",
         *(it for it in consul.service_lines if not _COMMAND.match(it)),
@@ -69,7 +75,10 @@ def probe_unit(consul: Replaced, folder: Path) -> str:
 
 
 def rehearse(consul: Replaced, facts: Facts, pid: int) -> None:
-    """Refuse the move unless Lictor has what it needs to replace the process ``pid``."""
+    """Try Lictor's start-up under Consul's user and sandbox; raise Failure if the trial fails.
+
+    ``pid`` is the running Consul process that Lictor is to replace.
+    """
     if CREDENTIALS in repr((facts.given, consul.config_paths, consul.service_lines)):
         raise Failure(
             f"Error: Consul uses {CREDENTIALS}, which only its own unit has",

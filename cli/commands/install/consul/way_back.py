@@ -1,4 +1,6 @@
-"""Checks that Consul can start again, and plans its return. Functions raise Failure or OSError.
+"""Checks that Consul can start again on a host where Lictor replaced it, and plans the switch.
+
+The functions raise Failure or OSError.
 
 Invariants
     I1  Every check precedes the first change, so a refusal leaves Lictor running.
@@ -35,7 +37,10 @@ from .raft_copy import as_user
 from .record import FLAGS, GUARD, LINK, RECORD, SAVED_UNITS, STOP_DROP_IN, UNIT, Replaced
 
 LAST_RUN: Final = "server_metadata.json"
-"""From 1.15 on, a server refuses to start if this file is older than ``server_rejoin_age_max``."""
+"""The file in which a Consul server records when it last ran.
+
+From 1.15 on, the server refuses to start if that time is older than ``server_rejoin_age_max``.
+"""
 UNIT_FOLDERS: Final = (
     SAVED_UNITS,
     UNITS,
@@ -49,11 +54,14 @@ class NoAnswer(Failure):
 
 
 class Exited(NoAnswer):
-    """Consul was started, and does not run."""
+    """Consul was started, but its process has ended."""
 
 
 def require_user(consul: Replaced) -> None:
-    """Both agents run as Consul's user, whom a purge of its package deletes."""
+    """Raise Failure if Consul's system user, as whom Lictor also runs, no longer exists.
+
+    A purge of Consul's package deletes the user.
+    """
     try:
         pwd.getpwnam(consul.user)
     except KeyError:
@@ -65,7 +73,7 @@ def require_user(consul: Replaced) -> None:
 
 
 def obstacles(consul: Replaced, *, accept_loss: bool) -> Iterator[str]:
-    """Why Consul could not start as it ran before the move."""
+    """Yield each reason why Consul could not start as it ran before Lictor replaced it."""
     units = (folder / UNIT for folder in UNIT_FOLDERS)
     if not any(it.is_file() and it.resolve().name != AGENT_UNIT for it in units):
         yield f"{UNIT} is gone; install Consul again"
@@ -88,14 +96,14 @@ def obstacles(consul: Replaced, *, accept_loss: bool) -> Iterator[str]:
 
 
 def require_return(consul: Replaced, *, accept_loss: bool) -> None:
-    """Refuse to go back if Consul could not start."""
+    """Raise Failure if Consul could not start again in Lictor's place."""
     require_user(consul)
     if found := [f"  {it}" for it in obstacles(consul, accept_loss=accept_loss)]:
         raise Failure("Error: Consul could not start again, so nothing was changed:", *found)
 
 
 def plan_renewal(data_dir: str) -> Iterator[Change]:
-    """Let Consul's server start on data that is more than a week old."""
+    """Plan to update the time of Consul's last run, since a server refuses data over a week old."""
     path = Path(data_dir, LAST_RUN)
 
     def renew(_: float) -> None:
@@ -109,7 +117,10 @@ def plan_renewal(data_dir: str) -> Iterator[Change]:
 
 
 def kept_data() -> Path:
-    """Where Lictor's data goes, since another move must import Consul's state again."""
+    """The dated path to which Lictor's data directory is moved when Consul returns.
+
+    The data is set aside because a later switch to Lictor must import Consul's state again.
+    """
     return Path(f"{DATA}.{datetime.now(UTC):%Y%m%dT%H%M%S}")
 
 

@@ -13,27 +13,30 @@ from lictor.registry.config.templates import InterfaceAddress
 
 
 class LastAddress(msgspec.Struct, frozen=True):
-    """The address that the agent last ran at, and what else the host had then."""
+    """The address that the agent last ran at, and the host's other addresses at that time."""
 
     address: str
     interface: str = ""
-    """Empty if only the address is known."""
+    """The network interface that had the address; empty if the interface is unknown."""
     others: dict[str, str] = msgspec.field(default_factory=dict)
-    """The interface of each other address."""
+    """The host's other addresses, each with its network interface."""
 
 
 class Candidate(NamedTuple):
-    """An address that the host has now."""
+    """An address that the host has now, and at which the agent might run."""
 
     address: str
     is_standby: bool = False
-    """Whether its network existed beside the last address, which may therefore just be late."""
+    """Whether the host already had this address or interface while it ran at its last address.
+
+    The last address may then only be late in coming up, so the agent waits before it switches.
+    """
     is_successor: bool = False
-    """Whether it is on the interface or in the subnet of the last address, as a new lease is."""
+    """Whether the address has the last address's interface or subnet, as a new DHCP lease does."""
 
 
 def observed(address: str, present: Sequence[InterfaceAddress]) -> LastAddress:
-    """The record of an agent that runs at ``address``."""
+    """Build the record of an agent at ``address``, on a host with the addresses ``present``."""
     others = {each.address: each.interface for each in present}
     return LastAddress(address, others.pop(address, ""), others)
 
@@ -41,7 +44,7 @@ def observed(address: str, present: Sequence[InterfaceAddress]) -> LastAddress:
 def inferred(
     enrolled_at: str, certified: Sequence[str], present: Sequence[InterfaceAddress]
 ) -> LastAddress:
-    """The record of a host that has none. Its certificate tells where it last ran."""
+    """Infer a host's last address, if none is stored, from the addresses in its certificate."""
     known = [each for each in certified if not ip_address(each).is_loopback]
     if enrolled_at in known or not known:
         return LastAddress(enrolled_at)
@@ -52,7 +55,10 @@ def inferred(
 def candidates(
     last: LastAddress, enrolled_at: str, sources: Sequence[str], present: Sequence[InterfaceAddress]
 ) -> list[Candidate]:
-    """The best first. ``sources`` has the host's address on the route to each server."""
+    """List the addresses at which the agent might run, with the best address first.
+
+    ``sources`` has the host's own address on the route to each server.
+    """
     here, old = {each.address: each for each in present}, ip_address(last.address)
     if last.address in here:
         if last.address in sources:

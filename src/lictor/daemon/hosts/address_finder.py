@@ -1,8 +1,9 @@
 """Finds the address of an enrolled host that has no ``bind_addr``.
 
-The host keeps the address that it last ran at, and waits for it. It takes another one after a
-server has connected to it there. A server that no other server answers cannot have that proof. It
-takes the successor of its last address, so that a lone server and a renumbered cluster start.
+The host keeps the address that it last ran at, and waits for that address to come up. It takes a
+new address only after a server has connected to it there. A server that no other server answers
+cannot get that proof. Such a server takes an address on the interface or in the subnet of its last
+address, so that a lone server and a renumbered cluster can start.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ ASK_TIMEOUT: Final = 4.0
 
 
 class AddressFinder:
-    """``given`` are the agent's settings. Its data directory has an enrolled host's credentials."""
+    """Chooses the address at which an enrolled host's agent runs.
+
+    ``given`` are the agent's settings, whose data directory has the host's credentials.
+    """
 
     def __init__(
         self, given: Mapping[str, Any], runtime: Runtime, interfaces: Interfaces, route: Route
@@ -60,7 +64,7 @@ class AddressFinder:
         self._path = Path(given["data_dir"]) / FILE
 
     async def wait(self, report: Callable[[str], None]) -> str:
-        """The address to start at. Raises InvalidConfig or OSError."""
+        """Wait for an address at which the agent can start. Raises InvalidConfig or OSError."""
         clock, held = self._runtime.clock, self._held()
         last, began, has_reported = self._last(held), clock.now(), False
         while True:
@@ -87,7 +91,7 @@ class AddressFinder:
         return "" if address == bound else address
 
     def is_settled(self, bound: str) -> bool:
-        """Whether an agent at ``bound`` has no better address to look for. Raises as above."""
+        """Whether ``bound`` is still the agent's best address. Raises InvalidConfig or OSError."""
         if ip_address(bound).is_loopback:
             return True
         held = self._held()
@@ -97,7 +101,7 @@ class AddressFinder:
         return bool(best) and best[0].address == bound
 
     async def remember(self, address: str) -> None:
-        """Store ``address`` as the one to start at."""
+        """Save ``address`` in the data directory, so that the agent's next start prefers it."""
         disk = self._runtime.disk
         try:
             content = msgspec.json.encode(observed(address, self._interfaces()))
@@ -130,7 +134,7 @@ class AddressFinder:
         return [each for each in place.servers if parse_address(each, 0)[0] not in own]
 
     def _sources(self, held: Credentials, servers: Sequence[str]) -> list[str]:
-        """This host's address on each route to a server. ``retry_join`` may name this host too."""
+        """This host's own address on the route to each server, except for routes to this host."""
         join, primary = self._given.get("retry_join", ()), held.grant.placement.primary_servers
         routes = ((each, self._route(each)) for each in (*join, *servers, *primary))
         return [source for to, source in routes if source and source != parse_address(to, 0)[0]]
@@ -138,7 +142,7 @@ class AddressFinder:
     async def _find(
         self, held: Credentials, last: LastAddress, waited: float, *, is_running: bool = False
     ) -> str:
-        """The address to use now; empty if the host should wait."""
+        """Choose the address at which the agent should run now; empty if the host should wait."""
         assert held.enrollment is not None
         if ip_address(last.address).is_loopback:
             return last.address
@@ -168,7 +172,7 @@ class AddressFinder:
     async def _is_reached(
         self, held: Credentials, servers: Sequence[str], address: str
     ) -> bool | None:
-        """Whether a server can connect to the gossip port at ``address``; ``None`` if none says."""
+        """Whether a server can connect to this host at ``address``; ``None`` if none answers."""
         runtime, called = self._runtime, asyncio.Event()
         port = self._given.get("ports", {}).get("serf_lan", Ports().serf_lan)
         public = (*given_addresses(self._given, self._interfaces), address)[0]  # as behind NAT
@@ -200,7 +204,11 @@ class AddressFinder:
 
 
 def without_former_self(held: Credentials, address: str) -> Credentials:
-    """``held``, with nobody to join if this only server knows just its own former address."""
+    """Empty the join list in a lone server's credentials, if it has only the server's old address.
+
+    After a move to ``address``, the server would otherwise try to join itself at the old address.
+    Any other credentials are returned unchanged.
+    """
     place = held.grant.placement
     if not place.server or len(place.join) != 1 or ip_address(address).is_loopback:
         return held
@@ -211,7 +219,7 @@ def without_former_self(held: Credentials, address: str) -> Credentials:
 
 
 class _Call(asyncio.Protocol):
-    """A server's connection, which carries nothing."""
+    """Sets ``called`` when a server's test connection arrives, and closes the connection."""
 
     def __init__(self, called: asyncio.Event) -> None:
         self._called = called

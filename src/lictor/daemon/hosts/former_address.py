@@ -1,7 +1,8 @@
-"""Finds the only server at the address that it has moved from, if it runs there again.
+"""Detects that a cluster's only server also runs at the address that it has moved from.
 
-Either of the two may have the writes that count: a copy may have started while its original was
-down, or the old disk of a server that has really moved may have booted. So neither is stopped.
+Either of the two processes may have the writes that count: a copy may have started while its
+original was down, or the old disk of a server that has really moved may have booted. So neither
+process is stopped.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ FIX: Final = "stop one of them for good; see docs/reference/hosts.md#a-copy-of-t
 
 
 class FormerAddress:
-    """Asks a server's former address for as long as the server is the only voter."""
+    """Probes a moved server's former address for a copy, while the server is the only voter."""
 
     def __init__(self, config: AgentConfig, runtime: Runtime) -> None:
         self._path = Path(config.data_dir) / FILE if config.data_dir and not config.dev else None
@@ -40,7 +41,7 @@ class FormerAddress:
         """Why this server is not ready; empty unless it also answers at its former address."""
 
     async def start(self, raft: Node) -> None:
-        """Store the address that ``raft`` has just moved from, and keep asking. Raises OSError."""
+        """Store the address that ``raft`` has moved from, and start probing it. Raises OSError."""
         if (path := self._path) is None:
             return
         disk, former = self._runtime.disk, raft.moved_from
@@ -53,7 +54,7 @@ class FormerAddress:
             self._task = asyncio.create_task(self._watch(raft, former))
 
     async def close(self) -> None:
-        """Stop asking."""
+        """Stop probing the former address."""
         await cancel_and_wait(self._task)
 
     async def _watch(self, raft: Node, former: str) -> None:

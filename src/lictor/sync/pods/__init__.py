@@ -1,1 +1,1 @@
-"""The mesh in Kubernetes: the filter that adds sidecars, and the sync that informs them."""
+"""The mesh in Kubernetes: adds sidecars to manifests, and tells the sidecars about the pods."""

@@ -23,13 +23,13 @@ Object = dict[str, Any]
 
 TAKEN: Final = (15001, shared.OTHER_PORTS, PROBE_PORT, shared.SIDECAR_PORT)
 STOP_DELAY: Final = 3
-"""Seconds from a pod's deletion until its programs get their signal. Its callers move meanwhile."""
+"""Seconds from a pod's deletion until its programs get the stop signal, for callers to leave."""
 ACCOUNT_SUFFIX: Final = "-lictor"
 _PROBES: Final = ("startupProbe", "readinessProbe", "livenessProbe")
 
 
 class Injection:
-    """One pass over a stream of manifests, which leaves ``notes`` for the user."""
+    """Adds sidecars to Kubernetes manifests, and collects ``notes`` to show to the user."""
 
     def __init__(self, image: str) -> None:
         self._image = image
@@ -37,10 +37,10 @@ class Injection:
         """The latest workload of each service, by the service's name and namespace."""
         self.notes: list[str] = []
         self.count = 0
-        """The workloads that have a sidecar now."""
+        """The number of workloads that have been given a sidecar."""
 
     def run(self, text: str) -> str:
-        """The changed manifests. Raises ValueError."""
+        """Return the YAML manifests ``text`` with the sidecars added. Raises ValueError."""
         return manifests.rewrite(text, self._document)
 
     def _document(self, document: Any) -> list[Any]:
@@ -58,7 +58,7 @@ class Injection:
         return [*added, document] if self.count > count else []
 
     def _workload(self, workload: Object) -> list[Object]:
-        """Change ``workload``, and return the service account that it needs."""
+        """Add a sidecar to ``workload`` if it asks for one; return any new service account."""
         path = [workload]
         for key in ("jobTemplate", "template"):
             spec = path[-1].get("spec")
@@ -98,7 +98,7 @@ class Injection:
         return [self._account(*service)] if is_first else []
 
     def _account(self, name: str, namespace: str) -> Object:
-        """A service account whose name has a suffix, so that it replaces none that exists."""
+        """Build the service account for the service ``name``. A suffix avoids existing accounts."""
         self.notes.append(
             f"{name} gets the service account {name}{ACCOUNT_SUFFIX}, without the rights and the"
             " image pull secrets of the account default."
@@ -141,7 +141,7 @@ def _title(document: Any) -> str:
 
 
 def _annotations(document: Object) -> Iterator[tuple[str, str]]:
-    """The ``lictor.*`` annotations, which become strings in ``document`` too."""
+    """Yield the ``lictor.*`` annotations of ``document``, and make their values strings there."""
     metadata = document.get("metadata") or {}
     if MESH in (metadata.get("labels") or ()):
         raise Unusable(f"{MESH} must be an annotation, and not a label")
@@ -189,7 +189,11 @@ def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> Settings
 
 
 def _resources(containers: list[Object]) -> Object:
-    """A limit only where all ``containers`` have one, since a ResourceQuota then may require it."""
+    """The resource requests and limits of the containers that are added to a pod.
+
+    A limit is set only if all the pod's ``containers`` have it, as a ResourceQuota may then need
+    it.
+    """
     limits = {
         key: limit
         for key, limit in (("cpu", "1"), ("memory", "512Mi"))
@@ -199,7 +203,11 @@ def _resources(containers: list[Object]) -> Object:
 
 
 def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Settings:
-    """Also lead the probes of ``containers`` to the sidecar, which was ``former`` before."""
+    """Build the sidecar's settings from the annotations ``own``, and redirect the pod's probes.
+
+    The network probes of ``containers`` are changed to call the sidecar, which runs them.
+    ``former`` is the sidecar container from an earlier injection, if the pod has one.
+    """
     listed = [it for each in containers for it in each.get("ports") or ()]
     ports = [Port(int(it["containerPort"]), it.get("protocol", "tcp").lower()) for it in listed]
     published = tuple(port for port, it in zip(ports, listed, strict=True) if it.get("hostPort"))
@@ -227,7 +235,10 @@ def _settings(containers: list[Object], own: dict[str, str], former: Object | No
 
 
 def _take_probe(container: Object, probe: Object, before: tuple[Probe, ...]) -> Probe | None:
-    """Remove the action of ``probe``, unless it is a command or calls another host."""
+    """Remove the network action from a kubelet ``probe``, and return it for the sidecar to run.
+
+    Returns ``None``, and changes nothing, if the probe runs a command or calls another host.
+    """
     kind = next((it for it in ("httpGet", "tcpSocket", "grpc") if probe.get(it)), None)
     if kind is None or probe[kind].get("host"):
         return None
@@ -249,7 +260,10 @@ def _number(container: Object, action: Object) -> int:
 
 
 def _delay_stop(spec: Object) -> None:
-    """Kubernetes signals a pod at the moment when it begins to tell the callers."""
+    """Add a ``preStop`` sleep to the pod's containers, so that callers move away before the stop.
+
+    Without the sleep, Kubernetes signals the pod just as it begins to remove the pod from Services.
+    """
     if int(spec.get("terminationGracePeriodSeconds") or 30) > 2 * STOP_DELAY:
         for each in spec["containers"]:
             hooks = each["lifecycle"] = each.get("lifecycle") or {}
@@ -257,7 +271,7 @@ def _delay_stop(spec: Object) -> None:
 
 
 def _volumes() -> dict[str, tuple[str, Object]]:
-    """The folder and the source of each volume that only the sidecar mounts, by its name."""
+    """Map the name of each sidecar volume to its mount path and its Kubernetes definition."""
     token = {"path": "token", "audience": names.AUDIENCE, "expirationSeconds": 3600}
     folders = {"agent": shared.AGENT_FOLDER, "sync": shared.SYNC_FOLDER}
     return {
@@ -276,7 +290,7 @@ def _volumes() -> dict[str, tuple[str, Object]]:
 
 
 def _containers(image: str, text: str, settings: Settings) -> list[Object]:
-    """The first installs the rules and ends. The second runs for as long as the pod."""
+    """Build the pod's two added containers: one installs the firewall rules, one is the sidecar."""
     fields = {"POD_NAME": "metadata.name", "POD_UID": "metadata.uid", "POD_IPS": "status.podIPs"}
 
     def container(name: str, user: int, capabilities: list[str]) -> Object:

@@ -1,4 +1,7 @@
-"""Runs ``lictor sync pods``: it writes the table of one node, and reports its problems."""
+"""Runs ``lictor sync pods``, which tells one node's sidecars about the pods and Services.
+
+The sync writes that table to a file on the node, and reports problems to the node's agent.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ REPORT_INTERVAL: Final = 3.0
 
 
 class Options:
-    """The flags. Raises ValueError."""
+    """The validated flags of ``lictor sync pods``. Raises ValueError for an invalid flag."""
 
     def __init__(self, *, node: str, data_dir: str, name: Sequence[str]) -> None:
         self.node, self.path = node, Path(data_dir, TABLE_FILE)
@@ -49,7 +52,7 @@ class Options:
 
 
 def run_pod_sync(settings: ConnectionSettings, **flags: Any) -> None:
-    """Sync until a signal ends it. The table stays. Raises Failure."""
+    """Run the pod sync until a signal arrives; its table file stays in place. Raises Failure."""
     tasks = Tasks(time.monotonic, Health((WRITE,)))  # noqa: TID251  (an entry point)
     with started(settings, Options, **flags) as (client, options, address), ExitStack() as stack:
         stack.enter_context(until_interrupted())
@@ -63,7 +66,10 @@ def run_pod_sync(settings: ConnectionSettings, **flags: Any) -> None:
 
 
 class PodSync:
-    """The table needs only Kubernetes, so the sidecars follow the pods without an agent."""
+    """Watches Kubernetes, and writes the table of pods and Services that a node's sidecars read.
+
+    Writing the table needs only Kubernetes, so the table stays current while the agent is down.
+    """
 
     def __init__(
         self, api: Kubernetes, client: Callable[[], Client], options: Options, tasks: Tasks
@@ -85,7 +91,7 @@ class PodSync:
         self._reporter = Reporter("catalog", tasks.health.metrics)
 
     def start(self) -> None:
-        """Work in threads until the tasks end."""
+        """Start the threads that watch Kubernetes, write the table and report problems."""
         for each in self._informers:
             each.start(is_vital=True)
         self._tasks.repeat(WRITE, self._write, is_vital=True)

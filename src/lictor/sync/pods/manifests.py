@@ -18,7 +18,7 @@ _STRING: Final = "tag:yaml.org,2002:str"
 
 
 class Plain(str):
-    """A scalar without quotes, which may be a number or a boolean."""
+    """A YAML scalar that was written without quotes, and so may mean a number or a boolean."""
 
     __slots__ = ()
 
@@ -52,7 +52,9 @@ for _kind in (str, Plain, int, bool):
 
 
 def rewrite(text: str, change: Callable[[Any], list[Any]]) -> str:
-    """``change`` edits a document, and returns those that replace it; nothing if it stays.
+    """Pass each document of the YAML stream ``text`` to ``change``, and return the new stream.
+
+    ``change`` returns the replacing documents, or an empty list to keep the document's text.
 
     Raises:
         ValueError: ``text`` is not YAML.
@@ -74,7 +76,7 @@ def rewrite(text: str, change: Callable[[Any], list[Any]]) -> str:
 
 
 def _copy(value: Any) -> Any:
-    """Give each use of an anchor its own copy."""
+    """Copy parsed YAML deeply, so that an edit of one use of an anchor changes no other use."""
     if isinstance(value, dict):
         return {key: _copy(it) for key, it in value.items()}
     return list(map(_copy, value)) if isinstance(value, list) else value

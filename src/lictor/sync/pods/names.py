@@ -6,7 +6,10 @@ from typing import Final
 
 RULES: Final = "lictor-rules"
 SIDECAR: Final = "lictor-sidecar"
-"""The two init containers. The last argument of each is the sidecar's settings, as JSON."""
+"""``RULES`` and ``SIDECAR`` name the two init containers that are added to a pod.
+
+The last argument of each container is the sidecar's settings, as JSON.
+"""
 UID_META: Final = "pod-uid"
 """The key in a login's metadata by which the chart finds the tokens of pods that are gone."""
 LABEL: Final = "lictor-mesh"
@@ -17,4 +20,7 @@ TOKEN_FOLDER: Final = "/run/login"  # noqa: S105 - a name
 NODE_FOLDER: Final = "/run/lictor-mesh"
 NAME: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 SEPARATOR: Final = "--"
-"""A service is named ``ACCOUNT--NAMESPACE``. A namespace with two dashes cannot log in."""
+"""Joins the parts of a service's name, ``ACCOUNT--NAMESPACE``.
+
+A pod cannot log in if its namespace contains this separator.
+"""

@@ -1,7 +1,7 @@
-"""What the sidecars of one node must know of the pods and Services. Pure.
+"""Computes the table that tells one node's sidecars about the pods and Services. Pure.
 
-Any user who may create a pod writes its settings, so they are checked here, and they can name only
-a service of the pod's own namespace.
+Any user who may create a pod writes that pod's sidecar settings. So the settings are checked here,
+and they can name only a service of the pod's own namespace.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ from lictor.sync.objects import SERVICE_LABEL, Endpoint, EndpointSlice, Pod, Por
 from .names import NAME, SEPARATOR, SIDECAR
 
 LINGER: Final = 1.8
-"""Seconds. kube-proxy applies changes once a second, and a deleted pod serves for three more."""
+"""Seconds for which a Service's port stays in the table after its last pod in the mesh has left.
+
+kube-proxy applies changes once a second, and a deleted pod serves for three more seconds.
+"""
 
 
 class _Backend(NamedTuple):
@@ -52,15 +55,18 @@ class _Backend(NamedTuple):
 
 
 class LingeringFrontends:
-    """Keeps a frontend while the node's proxy may still pick its last pod in the mesh."""
+    """Keeps a removed frontend (a Service's addresses and port) in the table for a short time.
+
+    Meanwhile, kube-proxy may still send calls to the Service's last pod in the mesh.
+    """
 
     def __init__(self) -> None:
         self._current: dict[object, Frontend] = {}
         self.gone: dict[object, tuple[float, Frontend]] = {}
-        """Each frontend that lingers, with the time of its end."""
+        """Each removed frontend that is still kept, with the time at which it will be dropped."""
 
     def applied(self, table: Table, *, now: float) -> Table:
-        """``table`` with the frontends that it has lost within :data:`LINGER` seconds."""
+        """Return ``table`` plus the frontends removed in the last :data:`LINGER` seconds."""
         before, self._current = self._current, {(it.hosts, it.port): it for it in table.frontends}
         gone = self.gone | {key: (now + LINGER, it) for key, it in before.items()}
         self.gone = {
@@ -70,7 +76,10 @@ class LingeringFrontends:
 
 
 class Plan:
-    """The ``table`` and the ``problems`` of ``node``. ``owners`` maps names to namespaces."""
+    """Computes the ``table`` for the sidecars on ``node``, and the ``problems`` to report.
+
+    ``owners`` maps a service name to the namespace whose pods may use it without a suffix.
+    """
 
     def __init__(
         self,
@@ -149,7 +158,7 @@ class Plan:
     def _endpoints(
         self, service: Service, port: Port, slices: Sequence[EndpointSlice]
     ) -> list[tuple[Endpoint, int]]:
-        """The endpoints that this node may use for a Service's ``port``, with their own ports."""
+        """The endpoints that this node may use for a Service's ``port``, with their targets."""
         is_local = service.spec.internal_traffic_policy == "Local"
         return [
             (it, target.port)
@@ -163,7 +172,7 @@ class Plan:
     def _frontend(
         self, service: Service, port: Port, slices: Sequence[EndpointSlice]
     ) -> list[Frontend]:
-        """Nothing for a port that the node's own proxy should serve."""
+        """Build the table's entry for one port of a Service; none if kube-proxy should serve it."""
         spec, endpoints = service.spec, self._endpoints(service, port, slices)
         meshed = [
             _Backend(self._by_host[it.addresses[0]], it, target)
