@@ -1,7 +1,8 @@
-"""Runs Envoy's parent in a thread, so that a sidecar needs no further Python process.
+"""Starts and supervises Envoy from a thread, so that a sidecar needs no further Python process.
 
-``lictor connect envoy`` only prepares the start, and exits with its large modules. It fills files
-that this process has made, so that a path such as ``/dev/fd/9`` means the same to all three.
+``lictor connect envoy`` only prepares Envoy's start, and then exits, which frees its large modules.
+That command fills memory files that this process has made, so a path such as ``/dev/fd/9`` names
+the same file in this process, in the command and in Envoy.
 """
 
 from __future__ import annotations
@@ -24,11 +25,18 @@ from lictor.runtime.linux.memfd import memory_file
 from .parent import FILES_VARIABLE, Envoy, supervise
 
 MAX_FILES: Final = 16
-"""For the bootstrap, the secrets, the runtime values, the admin address, and the command line."""
+"""The number of memory files that ``lictor connect envoy`` may fill.
+
+The files hold the bootstrap, the secrets, the runtime values, the admin address and the command
+line.
+"""
 
 
 class EnvoyThread:
-    """One run of ``lictor connect envoy`` with ``flags``. ``owned`` has the pid of its child."""
+    """Prepares Envoy with ``lictor connect envoy`` and ``flags``, and supervises it in a thread.
+
+    The pid of the thread's current child process is kept in the set ``owned``.
+    """
 
     def __init__(self, flags: Sequence[str], variables: Mapping[str, str], owned: set[int]) -> None:
         self._command = [*python_command(), "-m", "lictor.cli.main", "connect", "envoy", *flags]
@@ -38,10 +46,10 @@ class EnvoyThread:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGCHLD, self.send, signal.SIGCHLD)
         self.exited = loop.run_in_executor(None, self._run)
-        """The exit code, or the negative number of a signal. Never cancel it."""
+        """A future of Envoy's exit code, or of a signal's negated number. Never cancel it."""
 
     def send(self, number: int) -> None:
-        """Act as the parent does on that signal."""
+        """Pass the signal ``number`` to the thread that supervises Envoy."""
         self._signals.put(number)
         if number == signal.SIGTERM and self._preparing is not None:
             self._preparing.terminate()
@@ -85,7 +93,7 @@ class EnvoyThread:
 
 
 def _inherit(files: Sequence[int]) -> None:
-    """Run in Envoy's process: of our descriptors, it gets ``files`` and only stderr."""
+    """In Envoy's new process, keep only ``files`` and stderr, which also serves as stdout."""
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
     for each in (int(it.name) for it in Path("/proc/self/fd").iterdir()):

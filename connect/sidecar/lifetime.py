@@ -44,7 +44,11 @@ def stop_on_signal() -> asyncio.Event:
 
 
 async def wait_for_network_loss(clock: Clock, agent: str) -> None:
-    """Return if our network namespace loses its connectivity while ``agent`` is remote.
+    """Return once the network namespace has lost its interfaces, if ``agent`` is a remote host.
+
+    A sidecar container shares its application's network namespace. A restarted application gets a
+    new namespace, and the sidecar is stranded in the old one. After the sidecar exits, the
+    container runtime restarts it in the new namespace.
 
     A sidecar container shares its application's network namespace. A restarted application gets a
     new one, which would strand us in the old. After we exit, the container runtime restarts us in

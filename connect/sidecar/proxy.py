@@ -59,7 +59,7 @@ class Proxy:
         amend_report: Callable[[ProxyReport | None], ProxyReport | None] = lambda report: report,
         peers: Callable[[], Iterable[str]] = tuple,
     ) -> None:
-        """``peers`` gives the IDs of the proxies in this process."""
+        """``peers`` returns the IDs of all proxies that run in this process."""
         self._agent = agent
         self._clock = clock = runtime.clock
         self._plan = plan
@@ -106,7 +106,7 @@ class Proxy:
         return self._amend_report(_status(self.feed, self.supervisor))
 
     def is_in_charge(self) -> bool:
-        """Whether the agent hears about the proxy from this process."""
+        """Whether this process is the one that registers the proxy and reports its status."""
         return True
 
     async def run(
@@ -194,7 +194,7 @@ def _http_upstreams(feed: ConfigWatcher) -> list[str]:
 
 
 def log_agent_status(what: str, failure: AgentFailure | None) -> None:
-    """Log that the request ``what`` has begun to fail, or has recovered."""
+    """Log that the request ``what`` to the agent has begun to fail, or has recovered."""
     if failure is None:
         log.info("agent request recovered", question=what)
     elif failure.code is ErrorCode.OVERLOADED:  # a rate limit, as when many proxies start at once

@@ -1,4 +1,4 @@
-"""``-register``: a proxy that keeps itself registered."""
+"""Keeps a proxy that was started with ``-register`` registered at its agent."""
 
 from __future__ import annotations
 
@@ -34,9 +34,10 @@ async def stay_registered(
 ) -> None:
     """Register the proxy and heartbeat its TTL check until cancelled, then deregister it.
 
-    It registers again whenever the agent has lost the registration. It also does so with each new
-    token, because the agent updates the catalog with the token of the registration. Unless
-    ``is_in_charge()``, it leaves the registration to the proxy's other process.
+    The proxy is registered again whenever the agent has lost the registration. It is also
+    registered again with each new token, because the agent updates the catalog with the token of
+    the registration. While ``is_in_charge()`` is false, the registration is left to the proxy's
+    other process.
     """
     registered_with: str | None = None
     try:
@@ -60,7 +61,7 @@ async def stay_registered(
 
 
 async def _register(agent: Agent, registration: Registration) -> None:
-    """Register it; if its name is denied, under the name that a service identity may write."""
+    """Register the proxy; if the token may not write its name, as ``SERVICE-sidecar-proxy``."""
     path, definition = "/v1/agent/service/register", _definition(registration)
     try:
         await _put(agent, path, definition)
@@ -71,7 +72,7 @@ async def _register(agent: Agent, registration: Registration) -> None:
 
 
 async def _heartbeat(agent: Agent, registration: Registration) -> bool:
-    """Pass the TTL check; return whether the agent took that."""
+    """Mark the proxy's TTL check as passing; return whether the agent accepted the update."""
     try:
         await _put(agent, f"/v1/agent/check/pass/{registration.id}-ttl")
     except AgentRefusal:

@@ -1,1 +1,1 @@
-"""``-close-port``: the tables that close the port of a program, during a run and after it."""
+"""The firewall tables with which ``lictor run -close-port`` closes a program's port."""

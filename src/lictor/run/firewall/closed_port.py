@@ -1,8 +1,9 @@
-"""``-close-port``: only our own user, and so the sidecar, can connect to the program.
+"""``-close-port``: only the user of ``lictor run``, and so the sidecar, can reach the program.
 
-That rule is in a table that belongs to a socket. The kernel lets no other socket change or flush
-it, and removes it with the socket's last descriptor. We, the program and its watchdog each have
-one. The port then stays closed by a second table, which ``lasting_tables.py`` keeps.
+The firewall rule is in an nftables table that a socket owns. The kernel lets no other socket change
+or flush that table, and removes it when the socket's last descriptor closes. ``lictor run``, the
+program and the program's watchdog each have a descriptor. Afterwards a second table, the *lasting
+table*, keeps the port closed. The *keeper* process in ``lasting_tables.py`` maintains it.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from .lasting_tables import NEEDS
 T = TypeVar("T")
 
 KEEPER_TIMEOUT: Final = 10.0
-"""Seconds for the keeper of the lasting table to finish."""
+"""Seconds to wait at the end of a run for the process that maintains the lasting table."""
 NO_PRIVILEGE: Final = (
     "-close-port needs the capability CAP_NET_ADMIN. Use the unit lictor-run@, run as root, give"
     " your own unit AmbientCapabilities=CAP_NET_ADMIN, or give a container --user=root and"
@@ -48,9 +49,10 @@ log = structlog.get_logger("run")
 
 
 class PortCloser:
-    """Leaves CAP_NET_ADMIN to one thread, until :meth:`finish`. Methods raise RunFailed.
+    """Closes the program's port in the firewall. Methods raise RunFailed.
 
-    Create it before any other thread or process starts.
+    The constructor drops CAP_NET_ADMIN except in one thread, which lasts until :meth:`finish`. So
+    create the object before any other thread or process starts.
     """
 
     def __init__(self, plan: RunPlan) -> None:
@@ -75,7 +77,10 @@ class PortCloser:
 
     @asynccontextmanager
     async def closed(self, address: Address) -> AsyncIterator[None]:
-        """Close the port on all addresses. End the block only after the program has ended."""
+        """Close the port of ``address`` on all the host's addresses, for the ``async with`` block.
+
+        Leave the block only after the program has ended.
+        """
         if not is_own_host(address.host):
             raise RunFailed(f"-close-port cannot close {address}, which is not on this host")
         require_unused(self._plan, address)
@@ -102,10 +107,11 @@ class PortCloser:
                     log.info("port stays closed", port=use.port, to_open=command)
 
     def finish(self, upstreams: Iterable[Address]) -> None:
-        """Give up the privilege. Call it inside :meth:`closed`, before any child starts.
+        """Close the loopback ports of ``upstreams`` to other users, and give up CAP_NET_ADMIN.
 
-        Other users could call as our service through the loopback ports of ``upstreams``. Those are
-        closed first, unless we are root, whose programs often change their user.
+        Other users could otherwise call as this service through those ports. Under root the ports
+        stay open, since root's programs often change their user. Call this method inside
+        :meth:`closed`, before any child process starts.
         """
         private = [
             (host, it.port)
@@ -128,7 +134,10 @@ class PortCloser:
             raise RunFailed(f"-close-port failed: {error}") from error
 
     def _install(self, link: socket.socket) -> subprocess.Popen[bytes]:
-        """Install both tables, and start the keeper, which gets ``link``."""
+        """Install the firewall tables that close the port, and start the keeper process.
+
+        The keeper, which repairs the lasting table, gets ``link`` as its standard input and output.
+        """
         use, firewall = self._use, self._firewall
         for note in lasting_tables.settle(use):
             log.warning("firewall settled", note=note)
@@ -156,7 +165,10 @@ class PortCloser:
 
 
 def drop_privilege() -> bool:
-    """Withhold CAP_NET_ADMIN from our children; return whether we had it. Raises RunFailed."""
+    """Withhold CAP_NET_ADMIN from child processes; return whether this process had it.
+
+    Raises RunFailed.
+    """
     try:
         return drop_net_admin()
     except OSError as error:

@@ -1,9 +1,10 @@
-"""Adds and removes the firewall tables that keep a port closed while no ``lictor run`` holds it.
+"""Manages *lasting tables*: firewall tables that keep a port closed while ``lictor run`` is down.
 
 As a program, this module is the *keeper* of one run's lasting table, and the run's only process
 with CAP_NET_ADMIN. The keeper puts the table back after a flush, and removes it once the run's own
-program has ended, also if the run was killed. It takes no orders: a byte on its standard input only
-says that the run has ended cleanly. Each line of its output is a warning for the run's log.
+program has ended, also if the run was killed. The keeper takes no orders: a byte on its standard
+input only says that the run has ended cleanly. Each line of its output is a warning for the run's
+log.
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ from lictor.shell import command_line
 NEEDS: Final = "it needs Linux 5.13, nftables 1.0, and CAP_NET_ADMIN for this network"
 REPAIR_INTERVAL: Final = 2.0
 END_INTERVAL: Final = 0.2
-"""Seconds between two looks for the end of a killed run's program."""
+"""Seconds between two checks whether the program of a killed ``lictor run`` has ended."""
 
 
 def settle(use: rules.PortUse) -> list[str]:
-    """Close a port whose program something else starts, and remove the obsolete tables.
+    """Remove obsolete firewall tables, and close the port if ``use`` asks for it without a program.
 
-    Returns what the operator must know. Raises FirewallError.
+    Such a port belongs to a program that ``lictor run`` does not start. Returns notes for the
+    operator on ports that are open again or stay closed. Raises FirewallError.
     """
     with closing(Nftables()) as firewall:
         listing = firewall.run("list tables inet")
@@ -50,12 +52,12 @@ def settle(use: rules.PortUse) -> list[str]:
 
 
 def opening_command(name: str) -> str:
-    """The command with which an operator removes the lasting table ``name``."""
+    """The ``nft`` command with which an operator removes the table ``name``, and opens its port."""
     return command_line("nft delete table inet {}", name)
 
 
 def existing() -> list[str]:
-    """The names of the lasting tables; none if this process cannot use the firewall."""
+    """Name the tables that keep ports closed between runs; none without access to the firewall."""
     try:
         return [name for name, _, _ in rules.lasting_tables(_run("list tables inet"))]
     except FirewallError:
@@ -72,7 +74,11 @@ def _is_listening(port: int) -> bool:
 
 
 def _run(commands: str) -> str:
-    """A new connection each time, because the library's cache misses the end of an owned table."""
+    """Run nftables ``commands``, and return their output.
+
+    Each call opens a new connection, because the library's cache does not notice when the kernel
+    removes a table that a socket owned.
+    """
     with closing(Nftables()) as firewall:
         return firewall.run(commands)
 

@@ -15,7 +15,10 @@ from lictor.sync.docker.sidecar_settings import CLOSED, POD_NETWORK, SIDECAR_POR
 
 
 def main() -> None:
-    """The arguments are ``rules`` or ``sidecar``, and the settings."""
+    """Install the pod's firewall rules, or run its sidecar.
+
+    The first argument is ``rules`` or ``sidecar``, and the second is the settings as JSON.
+    """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
     addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda it: ":" in it))
     settings = replace(

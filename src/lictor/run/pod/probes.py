@@ -1,6 +1,7 @@
-"""Answers the kubelet, which cannot reach the closed ports. Any pod can call this port too.
+"""Runs a pod's probes for the kubelet, which cannot reach the pod's closed ports.
 
-So a request chooses only among the probes of the pod's manifest, and learns only their status.
+Any pod can call the probes' port too. So a request can only choose among the probes of the pod's
+manifest, and learns only whether the probe passes.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ log = structlog.get_logger("run")
 
 
 class Probes:
-    """``/ready`` for the sidecar, and ``/probes/N`` for the application at ``host``."""
+    """Answers ``/ready`` for the sidecar, and ``/probes/N`` by probing the program at ``host``."""
 
     def __init__(self, runtime: Runtime, host: str, probes: Sequence[Probe]) -> None:
         self._runtime, self._host = runtime, host
@@ -32,7 +33,10 @@ class Probes:
         self.is_ready: Callable[[], bool] = bool
 
     async def get(self, path: str) -> Response:
-        """Concurrent requests for one probe share its result."""
+        """Answer 200 if the probe at ``path`` passes, and 503 if it fails.
+
+        Concurrent requests for one probe share one run of that probe.
+        """
         if path == "/ready":
             passes = self.is_ready()
         elif path in self._probes:

@@ -1,4 +1,4 @@
-"""Gives a pod's sidecar its name and its token, and serves the kubelet's probes."""
+"""Runs a pod's sidecar: finds its service's name, logs in, and serves the kubelet's probes."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER, UID_META
 from .probes import Probes
 
 LEAVE_TIMEOUT: Final = 8.0
-"""Seconds to deregister and to log out."""
+"""Seconds that a stopping sidecar has to deregister its service and to log out."""
 
 
 def run(settings: Settings, sockets: Sockets) -> None:
-    """Serve until the kubelet ends the container, which it does after the application."""
+    """Run the pod's sidecar until the kubelet stops it, after the application has ended."""
     run_process(partial(_serve, settings, sockets), LEAVE_TIMEOUT)
 
 
@@ -79,7 +79,10 @@ async def _serve(own: Settings, sockets: Sockets, runtime: Runtime, stop: asynci
 
 
 async def _log_out_former(own: Settings, runtime: Runtime) -> None:
-    """End the token of a sidecar that was killed. If that fails, the token still expires."""
+    """Log out any ACL token that a killed sidecar of this pod has left behind.
+
+    If the logout fails, the token still expires.
+    """
     for path in Path(tempfile.gettempdir()).glob("lictor-run-*/token"):  # noqa: ASYNC240 - in memory
         with suppress(ClientError):
             async with aclosing(AgentLink(agent_address(own, str(path)), runtime)) as agent:

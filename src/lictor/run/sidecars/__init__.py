@@ -4,7 +4,7 @@ from .base import NodeProxySidecar, Sidecar
 
 
 def sidecar_class(data_plane: str) -> type[Sidecar] | None:
-    """The kind of sidecar for ``data_plane``. Only its own modules are loaded."""
+    """Import and return the sidecar class for ``data_plane``; ``None`` if there is none."""
     if data_plane == "builtin":
         from .builtin import BuiltinSidecar
 

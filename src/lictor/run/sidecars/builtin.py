@@ -21,7 +21,7 @@ from .base import Sidecar
 
 
 class BuiltinSidecar(Sidecar):
-    """The built-in proxy. It runs in this process."""
+    """A sidecar that runs the built-in proxy inside the process of ``lictor run``."""
 
     _proxy: Proxy | None = None
     _workers: Workers | None = None

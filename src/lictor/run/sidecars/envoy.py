@@ -19,7 +19,7 @@ from .envoy_probes import envoy_probes
 
 
 class EnvoySidecar(Sidecar):
-    """Envoy, as a child."""
+    """A sidecar that runs Envoy as a child process of ``lictor run``."""
 
     label = "Envoy"
     _envoy: EnvoyThread

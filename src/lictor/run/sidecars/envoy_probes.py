@@ -1,4 +1,4 @@
-"""``-admin-addr`` with Envoy: its readiness and metrics, without the API that controls it."""
+"""Serves Envoy's readiness and metrics at ``-admin-addr``, without the rest of its admin API."""
 
 from __future__ import annotations
 
@@ -17,14 +17,18 @@ from lictor.connect.sidecar.admin import MISSING, TEXT, TIMEOUT, AdminServer, Re
 
 METRICS: Final = "/stats/prometheus"
 PATHS: Final = {"/ready": "/ready", "/metrics": METRICS, METRICS: METRICS}
-"""Envoy's path for each that is served. Nothing else of a request reaches Envoy."""
+"""Maps each served path to a path of Envoy's admin API. Nothing else is passed on to Envoy."""
 
 log = structlog.get_logger("run")
 
 
 @asynccontextmanager
 async def envoy_probes(address: Address | None) -> AsyncIterator[Address]:
-    """Serve ``address``, if given, and yield one for Envoy's admin API. Raises AdminFailed."""
+    """Reserve a loopback address for Envoy's admin API, and yield that address.
+
+    If ``address`` is given, Envoy's readiness and metrics are served there during the block. Raises
+    AdminFailed.
+    """
     with socket.socket() as reserved:  # it never listens, so Envoy can bind the port too
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind((LOOPBACK, 0))

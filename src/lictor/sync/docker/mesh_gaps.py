@@ -14,7 +14,7 @@ from .mesh_plan import SUFFIX, gap_of
 from .sidecar_settings import CLOSED, LOG_TIME
 
 CLOSE_TIME: Final = 8.0
-"""Seconds that a sidecar has to close the ports."""
+"""Seconds that a sidecar has to close a container's ports, before they are reported as open."""
 
 
 class _Open(NamedTuple):
@@ -23,12 +23,15 @@ class _Open(NamedTuple):
 
 
 class Gaps:
-    """Reads the sidecars' logs. ``wall`` gives the seconds since the Unix epoch."""
+    """Finds the containers whose ports are still open, by reading their sidecars' logs.
+
+    ``wall`` gives the seconds since the Unix epoch.
+    """
 
     def __init__(self, engine: Engine, wall: Callable[[], float]) -> None:
         self._engine, self._wall = engine, wall
         self._states: dict[tuple[str, ...], _Open | None] = {}
-        """The state of each start of a container; ``None`` once its ports are closed for good."""
+        """For each start of a container, since when and why it is open; ``None`` once closed."""
         self._unclaimed_since: dict[str, float] = {}
 
     def of(
@@ -37,9 +40,10 @@ class Gaps:
         sidecars: Mapping[str, Container],
         errors: Mapping[str, str],
     ) -> list[Gap]:
-        """The gaps of those ``containers`` whose ports are still open.
+        """Report each of ``containers`` whose sidecar has failed to close its ports in time.
 
-        The running ``sidecars``, and the ``errors`` that stop one, are by sidecar name.
+        ``sidecars`` has the running sidecars, and ``errors`` the reasons why others did not start.
+        The keys of both are the sidecars' names.
         """
         now, gaps, states = self._wall(), [], {}
         for each in containers:
@@ -60,14 +64,18 @@ class Gaps:
         return gaps
 
     def unclaimed(self, containers: Iterable[Container]) -> list[Gap]:
-        """The gaps of ``containers``, which are left to another sync and have no sidecar."""
+        """Report the ``containers`` of other projects to which no sync has given a sidecar."""
         now, listed = self._wall(), {it.id: it for it in containers}
         since = self._unclaimed_since = {it: self._unclaimed_since.get(it, now) for it in listed}
         cause = "it is outside this sync's project, and no other sync has given it a sidecar"
         return [gap_of(listed[id_], cause) for id_, at in since.items() if now > at + CLOSE_TIME]
 
     def _output(self, sidecar: Container, now: float) -> str:
-        """The sidecar's log. One that outlives :data:`LOG_TIME` must have closed the ports."""
+        """Read a sidecar's log; return :data:`CLOSED` instead if Docker keeps no log for it.
+
+        That line is also returned for a sidecar older than twice :data:`LOG_TIME`, because a
+        sidecar that lives so long must have closed the ports.
+        """
         if now > sidecar.created + 2 * LOG_TIME:
             return CLOSED
         log = self._engine.log(sidecar.id)
