@@ -31,7 +31,7 @@ CLONE_MEMORY: Final = 60.0
 """Seconds without a connection attempt after which a clone counts as stopped."""
 
 Probe = Callable[[int, str, str], Awaitable[Found]]
-"""Looks for a member at an address; see :meth:`.dialer.Dialer.probe`."""
+"""A function that checks whether a member is at an address; see :meth:`.dialer.Dialer.probe`."""
 
 
 @dataclass(slots=True)

@@ -19,11 +19,11 @@ from .legacy import lookup, migrate
 
 
 class Repeat(NamedTuple):
-    """A value of ``key`` that a later value has replaced."""
+    """A key that a file sets twice. ``lost`` is the value that the later value overrides."""
 
     parents: tuple[str, ...]
     owner: dict[str, Any]
-    """The object that has ``key``, with its last value."""
+    """The parsed block that contains ``key``, with the key's last value."""
     key: str
     lost: Any
 

@@ -12,7 +12,7 @@ import msgspec
 from lictor.raft.membership import Configuration
 
 MAX_LAG: Final = 2.0
-"""Seconds by which the state of a server that has caught up may be behind the leader's."""
+"""A server that lags behind the leader by more than this many seconds is not ready."""
 AWAITS_REMOVAL: Final = "the dead server that it replaces is still a voter"
 IS_COPY: Final = (
     "it is a copy of a server that runs at another address; stop it, and empty its data"
@@ -25,7 +25,7 @@ AWAITS_VOTERS: Final = (
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True):
-    """What a server knows of its own place in the cluster."""
+    """The facts from Raft and gossip that decide whether a server is ready."""
 
     raft_id: int
     address: str

@@ -25,7 +25,10 @@ class FailingPorts:
         self._failures = PathFailures(now, memory=FAILURE_MEMORY)
 
     def note(self, common: Any, *, is_connected: bool) -> None:
-        """Record how an attempt to connect has ended. ``common`` is an ``AccessLogCommon``."""
+        """Record whether Envoy's connection to a container's port has succeeded or failed.
+
+        ``common`` is the ``AccessLogCommon`` message of the connection's log entry.
+        """
         at = common.upstream_remote_address.socket_address
         if is_connected:
             self._failures.forget((at.address, at.port_value))

@@ -29,7 +29,10 @@ from .peers import MAX_INCARNATION, Peer, Peers
 from .prober import AddressCheck, Prober
 
 MIN_CHECK_TIME: Final = 1.0
-"""Seconds that a member has to answer at its address, or else ``probe_timeout``."""
+"""The least time, in seconds, that a member has to answer a check of its address.
+
+A longer ``probe_timeout`` applies instead.
+"""
 
 MAX_CLONES: Final = 4
 """The most clone addresses that are remembered for one member."""
@@ -95,7 +98,10 @@ class Moves:
         return self._is_claimed and not self._prober.reachability.was_probed
 
     def claim(self, peer: Peer, alive: Alive, address: Address, now: float) -> None:
-        """Check whether ``peer`` has moved to ``address``; raises MalformedMessage if too busy."""
+        """Start the pings that decide whether ``peer`` has moved to ``address``.
+
+        Raises MalformedMessage if :data:`MAX_CLAIMS` checks are already under way.
+        """
         key, until = (peer.name, address), now + self._check_time
         if (claim := self._claims.get(key)) is None:
             if len(self._claims) >= MAX_CLAIMS:

@@ -125,7 +125,10 @@ def kept_data() -> Path:
 
 
 def plan_return(consul: Replaced, kept: Path) -> Iterator[Change]:
-    """The changes that start Consul, once Lictor's units are removed."""
+    """Plan the steps that restore and start Consul's unit, after Lictor's units are removed.
+
+    Lictor's data directory is moved to ``kept``.
+    """
     running = running_dependents(AGENT_UNIT) if is_alias() else ()
     dependents = {it for it in (*consul.dependents, *running) if not it.startswith("lictor")}
     if LINK.is_symlink() and LINK.readlink().name == "lictor":

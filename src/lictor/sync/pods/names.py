@@ -11,7 +11,7 @@ SIDECAR: Final = "lictor-sidecar"
 The last argument of each container is the sidecar's settings, as JSON.
 """
 UID_META: Final = "pod-uid"
-"""The key in a login's metadata by which the chart finds the tokens of pods that are gone."""
+"""The metadata key with a pod's UID in a sidecar's login, used to find the tokens of ended pods."""
 LABEL: Final = "lictor-mesh"
 """The label by which the sync selects the injected pods."""
 AUTH_METHOD: Final = "pods"

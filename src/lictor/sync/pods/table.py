@@ -39,7 +39,7 @@ kube-proxy applies changes once a second, and a deleted pod serves for three mor
 
 
 class _Backend(NamedTuple):
-    """A pod of the mesh behind a Service, and the pod's port to which that Service leads."""
+    """A pod of the mesh behind a Kubernetes Service, with the Service's target port in that pod."""
 
     pod: Member
     endpoint: Endpoint
