@@ -66,10 +66,10 @@ class Moves:
         """The peers that know this member at another address, and refuse its present address."""
 
     def is_shut_out(self, address: str) -> bool:
-        """Whether this member must stay out of Raft, as a peer refuses its ``address`` (A2)."""
+        """Whether this member must stay out of Raft, because a peer refuses its ``address``."""
         configuration = self._configuration()
         is_refused = not self.refused_by.isdisjoint(configuration.members)
-        return is_refused and configuration.address(self._own()) != address
+        return is_refused and configuration.address(self._own()) != address  # A2
 
     async def refusal(self, member: int, claimed: str) -> str:
         """The reason to refuse ``member`` at the new address ``claimed``; empty to accept it."""
