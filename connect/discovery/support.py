@@ -53,6 +53,8 @@ class Support(Enum):
 
 
 YES, IGNORED, CLOSED = Support.YES, Support.IGNORED, Support.CLOSED
+IN_CONTAINER: Final = "for a container or pod, set lictor.mesh and lictor.port instead"
+"""Follows the advice to set ``Protocol``, which alone leaves undeclared ports plain TCP."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,6 +122,7 @@ def permissions_on_tcp(kind: str, name: str) -> Reading[list[str]]:
             found.append(
                 f'"{service}" is a tcp service, so its intentions with Permissions deny every call'
                 f' from {", ".join(callers)}; set Protocol = "http" in its service-defaults'
+                f" ({support.IN_CONTAINER})"
             )
     return found
 

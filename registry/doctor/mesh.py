@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.discovery.support import IN_CONTAINER
 from lictor.connect.records import CONTAINER_NAME
 from lictor.connect.traffic.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
@@ -134,8 +135,8 @@ def permissions_on_tcp(facts: Facts) -> Iterator[Finding]:
             yield warning(
                 f"{rule.source} => {rule.destination}",
                 "the intention has HTTP permissions for a tcp service, so it denies every call",
-                f'Set Protocol = "http" in the service-defaults of {rule.destination}, or give the '
-                "intention an Action instead.",
+                f'Set Protocol = "http" in the service-defaults of {rule.destination} '
+                f"({IN_CONTAINER}), or give the intention an Action.",
             )
 
 

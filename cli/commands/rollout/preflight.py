@@ -12,6 +12,7 @@ from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import HTTP_LIKE
 from lictor.connect.discovery.rollout_state import META_KEY, RolloutState, Settings, state_of
+from lictor.connect.discovery.support import IN_CONTAINER
 from lictor.connect.discovery.traffic_entries import (
     HTTPMatch,
     RouteDestination,
@@ -106,7 +107,8 @@ def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) 
         raise Failure(
             f"Error: {api.service} has the protocol {chain.protocol}, "
             "so its traffic cannot be split",
-            f"Set Protocol in its service-defaults to http, http2 or grpc. {SWITCH_ADVICE}",
+            f"Set Protocol in its service-defaults to http, http2 or grpc ({IN_CONTAINER}). "
+            f"{SWITCH_ADVICE}",
         )
     warnings = [*_check_routes(chain, resolver), *_lost_failover(resolver, state.old, state.new)]
     warnings += _lost_affinity(resolver)

@@ -251,7 +251,7 @@ def test_a_change_names_the_callers_whose_permissions_need_http(
     }
     outcome = lictor("config", verb, str(path) if verb == "write" else f"-filename={path}")
     assert outcome.code == 0
-    assert outcome.stderr == (Mentions("api ... web") if protocol == "tcp" else "")
+    assert outcome.stderr == (Mentions("api ... web ... lictor.port") if protocol == "tcp" else "")
     assert "cron" not in outcome.stderr
 
 

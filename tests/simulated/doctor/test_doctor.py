@@ -493,7 +493,9 @@ async def test_http_permissions_need_an_http_service(cluster):
     await register(cluster, "api")
     sources = [{"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}]
     await put(cluster, "config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
-    assert (await finds(cluster, "intention-needs-http"))[0]["Subject"] == "web => api"
+    found, *_ = await finds(cluster, "intention-needs-http")
+    assert found["Subject"] == "web => api"
+    assert "lictor.port" in found["Fix"]
     await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
     await finds(cluster)
 

@@ -175,6 +175,7 @@ async def test_a_revoked_token_stops_it(cluster, team_of):
     ("kind", "fields", "remedy"),
     [
         ("defaults", {"Protocol": "tcp"}, "Protocol"),
+        ("defaults", {"Protocol": "tcp"}, "lictor.port"),
         ("resolver", {"Redirect": {"Datacenter": "dc2"}}, "Redirect"),
         ("resolver", {"Subsets": SUBSETS}, "DefaultSubset"),
         ("resolver", RESOLVER | {"Subsets": SUBSETS | {"v1": {}}}, "n/v2"),
