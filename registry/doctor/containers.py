@@ -1,4 +1,4 @@
-"""The doctor's checks of the ports of containers that a Docker sync has put into the mesh."""
+"""The doctor's checks of the ports of the labelled containers and the pods in the mesh."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from lictor.connect.intentions.match import WILDCARD, Rule, decide
-from lictor.connect.records import CONTAINER_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
+from lictor.connect.records import CONTAINER_NAME, POD_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CheckServiceNode
 
@@ -20,14 +20,15 @@ NOT_LISTENING: Final = (
     "Let the program listen at that port, and not only on loopback, or correct the caller's port."
 )
 NOT_ADMITTED: Final = (
-    "If the port is in its label lictor.closed, or it has lictor.port: none, remove that or "
-    "correct the caller's port. Otherwise read the logs of the container and its sidecar."
+    "If the port is in its lictor.closed, or it has lictor.port: none, remove that or "
+    "correct the caller's port. Otherwise read the logs of the program and its sidecar."
 )
 
 
 class Container(NamedTuple):
-    """A container, as the registration of its sidecar describes it."""
+    """A container or a pod, as the registration of its sidecar describes it."""
 
+    kind: str
     name: str
     node: str
     service: str
@@ -35,13 +36,15 @@ class Container(NamedTuple):
 
 
 def containers_in(instances: Iterable[CheckServiceNode]) -> Iterator[Container]:
-    """Yield the mesh's containers, found by their sidecars among the catalog's ``instances``.
+    """Yield the mesh's containers and pods, found by their sidecars among ``instances``.
 
     A container that exposes no port has only its sidecar in the catalog.
     """
     for each in metered(instances):
-        if each.service.kind == PROXY and (name := (each.service.meta or {}).get(CONTAINER_NAME)):
-            yield Container(name, each.node.name, each.service.proxy.destination_service_name, each)
+        for kind, key in (("container", CONTAINER_NAME), ("pod", POD_NAME)):
+            if each.service.kind == PROXY and (name := (each.service.meta or {}).get(key)):
+                service = each.service.proxy.destination_service_name
+                yield Container(kind, name, each.node.name, service, each)
 
 
 def failing_ports(facts: Facts) -> Iterator[Finding]:
@@ -57,7 +60,7 @@ def failing_ports(facts: Facts) -> Iterator[Finding]:
                 errors[proxy.node, path.proxy_id, path.port, is_own][proxy.service] = path.error
     for (node, proxy_id, port, is_own), by_caller in sorted(errors.items()):
         called, why = by_id[node, proxy_id], first_names(list(set(by_caller.values())))
-        place = f"port {port} of the container {called.name} on {node}"
+        place = f"port {port} of the {called.kind} {called.name} on {node}"
         if is_own:
             yield error(
                 called.service, f"the program accepts no calls at {place}: {why}", NOT_LISTENING
@@ -94,9 +97,9 @@ def open_public_ports(facts: Facts) -> Iterator[Finding]:
             service,
             f"port {port} of {first_names(names)} is public, so any neighbor can call it, "
             f"despite {reason}",
-            "Unless callers outside the mesh need the port, remove it from the label "
-            "lictor.public. Containers in the mesh reach it without that label, and so does the "
-            "host if the port is published on 127.0.0.1.",
+            "Unless callers outside the mesh need the port, remove it from lictor.public. "
+            "Callers in the mesh reach the port anyway, and so does a container's host if the "
+            "port is published on 127.0.0.1.",
         )
 
 

@@ -157,6 +157,7 @@ class MeshStory(Story):
         self.replace()
         self.call_host()
         self.keep_identities()
+        self.misdial()
         self.rename_and_leave()
 
     def compare(self) -> None:
@@ -292,6 +293,19 @@ class MeshStory(Story):
             )
         with self.steps("the doctor names the pod that did not pass through inject"):
             wait_for("a finding", lambda: "plain/client" in self.doctor(), seconds=30)
+
+    def misdial(self) -> None:
+        """Both proxies report a port of their pod where nothing listens."""
+        pods = self.shop.pods("nginx") | self.shop.pods("envoy")
+        calls = [Call(it, 8555, "tcp") for it in pods.values()]
+
+        def report() -> str:
+            self.shop.ask("client", calls)
+            return " ".join(self.doctor().split())
+
+        with self.steps("the doctor names the pod and the port of a failed call"):
+            places = [f"port 8555 of the pod {it} " for it in pods]
+            self.until("findings", report, lambda it: all(each in it for each in places))
 
     def rename_and_leave(self) -> None:
         """Running pods follow a new name, and no call fails while a workload leaves the mesh."""

@@ -31,19 +31,20 @@ async def start(cluster, name, status="passing", **meta):
         await put(cluster, "catalog/register", {"Node": "apps", "Address": "10.9.0.1"} | body)
 
 
-async def start_here(cluster, name):
+async def start_here(cluster, name, key):
     """As ``start``, on the node whose agent takes the reports."""
     proxy = {"DestinationServiceName": name, "Config": {"bind_port": 21000}}
     sidecar = {"Name": f"{name}-proxy", "Kind": "connect-proxy", "Port": 9, "Proxy": proxy}
-    meta = {"external-docker-name": f"shop-{name}-1"}
+    meta = {key: f"shop-{name}-1"}
     await put(cluster, "agent/service/register", sidecar | {"Meta": meta})
 
 
+@pytest.mark.parametrize("key", ["external-docker-name", "pod-name"])
 @pytest.mark.parametrize(("reporter", "advice"), [("api", "listen"), ("web", "lictor.closed")])
 @simulated(1, **SAFE)
-async def test_a_failing_port_is_named_with_its_container(cluster, reporter, advice):
+async def test_a_failing_port_is_named_with_its_container_or_pod(cluster, reporter, advice, key):
     for name in ("api", "web"):
-        await start_here(cluster, name)
+        await start_here(cluster, name, key)
     await put(cluster, "lictor/proxies", sent("web", "api", 20, Protocol="tcp", Failures=20))
     path = {"Address": "172.18.0.3", "Port": 9090, "Error": "refused", "ProxyID": "api-proxy"}
     report = {"ProxyID": f"{reporter}-proxy", "Service": reporter, "DataPlane": "builtin"}

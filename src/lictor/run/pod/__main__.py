@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.firewall.kernel import FirewallError
+from lictor.connect.records import POD_NAME
 from lictor.run.container.network import capture_pod, listen
 from lictor.sync.docker.sidecar_settings import CLOSED, POD_NETWORK, SIDECAR_PORT, Settings
 
@@ -21,8 +22,10 @@ def main() -> None:
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
     addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda it: ":" in it))
+    injected = msgspec.json.decode(sys.argv[2], type=Settings)
     settings = replace(
-        msgspec.json.decode(sys.argv[2], type=Settings),
+        injected,
+        meta=injected.meta | {POD_NAME: os.environ["POD_NAME"]},
         container=os.environ["POD_UID"].replace("-", ""),
         interfaces=addresses,
         networks=(POD_NETWORK,),
