@@ -92,3 +92,29 @@ def test_a_pid_that_was_reused_is_left_alone():
         earlier = watchdog.ProcessTree("token")
         earlier.pid, earlier.started = tree.pid, tree.started - 1
         assert not earlier.send(0)
+
+
+ADOPTING = """
+import os
+from lictor.process.subprocess_runner import Subprocess
+from lictor.run.processes import adopt_orphans
+from lictor.runtime import watchdog
+
+read = watchdog._read
+watchdog._read = lambda pid, name: b"" if name == "cmdline" else read(pid, name)
+adopt_orphans()
+child = Subprocess(["sleep", "100"], shell=False, variables={}, siblings=set())
+child.extend(watchdog.now() + 100)
+for _ in range(2):  # the shell, unless its own thread has reaped it, and the first Python
+    ended = os.wait()[0]
+    if any(it.parent == os.getpid() and it.group not in {ended, child.pid}
+           for _, it in watchdog._processes() if it.running):
+        break
+assert [*child.parents()] == [child.pid]
+"""
+
+
+@pytest.mark.needs_linux
+def test_the_watchdog_is_no_orphan_of_the_child_though_its_command_line_is_unreadable():
+    """As during an ``exec`` or an exit. A stop would wait for the watchdog, and then kill it."""
+    subprocess.run([sys.executable, "-c", ADOPTING], check=True, timeout=90, start_new_session=True)

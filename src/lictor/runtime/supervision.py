@@ -49,6 +49,7 @@ class _Watchdog:
         self._pipe: int | None = None
         self._instructions: dict[str, Instruction] = {}
         self.descriptors: list[int] = []
+        self.group = 0
 
     def send(self, instruction: Instruction) -> None:
         """Raises OSError when there is no watchdog and none can be started."""
@@ -93,7 +94,7 @@ class _Watchdog:
             raise
         finally:
             os.close(theirs)
-        self._pipe = ours
+        self._pipe, self.group = ours, process.pid
         threading.Thread(target=process.wait, name="watchdog", daemon=True).start()
 
 
@@ -144,7 +145,7 @@ class Supervision:
 
     def include_orphans(self, own: Container[int]) -> None:
         """Count our future children, except ``own``, into the tree. The watchdog does not."""
-        self._tree.orphans = Orphans(own)
+        self._tree.orphans = Orphans(lambda pid, group: pid in own or group == _WATCHDOG.group)
 
     def started(self, pid: int) -> None:
         """Record the child's ``pid``."""

@@ -16,7 +16,7 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -76,18 +76,18 @@ def _processes() -> Iterator[tuple[int, Status]]:
 class Orphans:
     """The processes that this one adopts from now on, as a subreaper or as process 1.
 
-    ``own`` has the pids of the children that it starts itself.
+    ``is_own`` tells those that it has started itself, by their pid and process group.
     """
 
-    def __init__(self, own: Container[int]) -> None:
-        self._own = own
+    def __init__(self, is_own: Callable[[int, int], bool]) -> None:
+        self._is_own = is_own
         self._earlier = {(pid, it.started) for pid, it in _processes() if it.parent == os.getpid()}
 
     def include(self, pid: int, status: Status) -> bool:
         """Whether ``pid`` is one of them. A watchdog is adopted too, but does not count."""
         return (
             status.parent == os.getpid()
-            and pid not in self._own
+            and not self._is_own(pid, status.group)
             and (pid, status.started) not in self._earlier
             and os.fsencode(__file__) not in _read(pid, "cmdline").split(b"\0")
         )
