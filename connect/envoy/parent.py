@@ -13,6 +13,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from time import monotonic  # noqa: TID251 - a script without a Runtime
 from typing import Any, BinaryIO
 
@@ -112,6 +113,8 @@ class Envoy:
         if self.pid == 0:
             _become(self._command, self._variables, lifeline, self.prepare)
         self.on_start(self.pid)
+        with suppress(OSError):  # the child was faster
+            os.setpgid(self.pid, 0)
         os.close(lifeline)
 
     def close(self) -> None:

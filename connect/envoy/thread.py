@@ -11,9 +11,8 @@ import asyncio
 import json
 import os
 import signal
-import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -42,7 +41,6 @@ class EnvoyThread:
         self._command = [*python_command(), "-m", "lictor.cli.main", "connect", "envoy", *flags]
         self._variables, self._owned, self._pid = variables, owned, 0
         self._signals: SimpleQueue[int] = SimpleQueue()
-        self._preparing: subprocess.Popen[bytes] | None = None
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGCHLD, self.send, signal.SIGCHLD)
         self.exited = loop.run_in_executor(None, self._run)
@@ -51,8 +49,6 @@ class EnvoyThread:
     def send(self, number: int) -> None:
         """Pass the signal ``number`` to the thread that supervises Envoy."""
         self._signals.put(number)
-        if number == signal.SIGTERM and self._preparing is not None:
-            self._preparing.terminate()
 
     def _run(self) -> int:
         with ExitStack() as stack:
@@ -61,24 +57,20 @@ class EnvoyThread:
             for _ in range(MAX_FILES):
                 files.append(memory_file("envoy"))
                 stack.callback(os.close, files[-1])
-            self._preparing = subprocess.Popen(  # noqa: S603 - our own command
-                self._command,
-                stdin=subprocess.DEVNULL,
-                stdout=2,
-                env={**os.environ, **self._variables, FILES_VARIABLE: json.dumps(files)},
-                pass_fds=files,
-                process_group=0,
-            )
-            self._own(self._preparing.pid)
-            if code := self._preparing.wait():
-                return code
+            variables = {**os.environ, **self._variables, FILES_VARIABLE: json.dumps(files)}
+            with closing(self._start(Envoy(self._command, "", variables), files)) as preparing:
+                preparing.wait()
+            if preparing.exit_code != 0:
+                return preparing.exit_code or 0
             *launch, settings, timeout = json.loads(Path(f"/dev/fd/{files[0]}").read_bytes())
-            envoy = Envoy(*launch)
-            envoy.receive, envoy.on_start = self._receive, self._own
-            envoy.prepare = partial(_inherit, files[1:])
-            envoy.start()
-            stack.callback(envoy.close)
-            return supervise(envoy, settings, timeout, gateway=False)
+            with closing(self._start(Envoy(*launch), files[1:])) as envoy:
+                return supervise(envoy, settings, timeout, gateway=False)
+
+    def _start(self, child: Envoy, files: Sequence[int]) -> Envoy:
+        child.receive, child.on_start = self._receive, self._own
+        child.prepare = partial(_inherit, files)
+        child.start()
+        return child
 
     def _own(self, pid: int) -> None:
         self._owned.discard(self._pid)
@@ -93,7 +85,7 @@ class EnvoyThread:
 
 
 def _inherit(files: Sequence[int]) -> None:
-    """In Envoy's new process, keep only ``files`` and stderr, which also serves as stdout."""
+    """In a new child, keep only ``files`` and stderr, which also serves as stdout."""
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
     for each in (int(it.name) for it in Path("/proc/self/fd").iterdir()):

@@ -34,3 +34,15 @@ def test_they_end_together_and_the_program_has_none_of_envoys_files(agent, tmp_p
         os.kill(envoy if killed == "envoy" else run.process.pid, signal.SIGKILL)
         assert run.wait() == (1 if killed == "envoy" else -signal.SIGKILL)
         run.until_gone()
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_an_envoy_that_hangs_before_it_tells_its_version_ends_with_the_run(agent, tmp_path, number):
+    (binary := tmp_path / "envoy").write_text("#!/bin/sh\ntouch asked\nexec sleep 600\n")
+    binary.chmod(0o755)
+    flags = "-name=job", "-envoy", f"-envoy-binary={binary}", f"-upstream=db:{free_port()}"
+    with Runs(tmp_path, {"CONSUL_HTTP_ADDR": agent.address}) as runs:
+        run = runs.start(*flags, "--", "true")
+        run.until("the question", (run.directory / "asked").exists)
+        run.process.send_signal(number)
+        run.until_gone()
