@@ -15,6 +15,7 @@ from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import Supervision
 
 from .health import MAX_EXCERPT, PROBE_TIMEOUT, Result, excerpt
+from .processes import FILE_LIMIT
 
 
 async def probe_command(
@@ -50,7 +51,7 @@ async def _run(command: str, variables: Mapping[str, str], owned: set[int], outp
 
 def _start(command: str, environment: Mapping[str, str], output: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(  # noqa: S603 - the user's own command
-        ["/bin/sh", "-c", command],
+        ["/bin/sh", "-c", f"ulimit -Sn {FILE_LIMIT} 2>/dev/null; {command}"],
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=output,

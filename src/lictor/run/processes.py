@@ -11,7 +11,6 @@ import sys
 import threading
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -31,8 +30,8 @@ SI_KERNEL: Final = 0x80
 FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """A terminal sends these to the program too, which decides what they mean."""
 SHELLS: Final = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "zsh"})
-FILE_LIMIT: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
-"""The limit that our children get. The built-in proxy raises the limit of this process."""
+FILE_LIMIT: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+"""The soft limit that our children get. The built-in proxy raises the limit of this process."""
 
 log = structlog.get_logger("run")
 
@@ -62,7 +61,7 @@ class Child:
                 inherits_stdin=True,
                 descriptors=descriptors,
                 siblings=owned,
-                prepare=partial(resource.setrlimit, resource.RLIMIT_NOFILE, FILE_LIMIT),
+                prepare=_restore_file_limit,
             )
         except CannotStart as error:
             code = NOT_FOUND if isinstance(error.__cause__, FileNotFoundError) else NOT_EXECUTABLE
@@ -97,6 +96,11 @@ class Child:
         else:
             await asyncio.to_thread(self._process.wait)  # ends its supervision
         await asyncio.wait([self.exited])
+
+
+def _restore_file_limit() -> None:
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)  # prlimit may have lowered it
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILE_LIMIT, hard), hard))
 
 
 def send(pid: int, number: int) -> None:

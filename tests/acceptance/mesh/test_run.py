@@ -1,6 +1,7 @@
 """``lictor run`` as a process: signals, terminals, containers, and an agent that restarts."""
 
 import os
+import resource
 import signal
 import socket
 import sys
@@ -110,6 +111,19 @@ def test_the_program_keeps_its_file_limit_when_the_proxy_raises_ours(runs):
     flags = "-name=job", f"-upstream=db:{free_port()}", "-wait-for-upstreams=false"
     run = runs.start(*flags, "--", "sh", "-c", "ulimit -Sn", prefix=lowered)
     assert (run.wait(), run.output) == (0, "200\n")
+
+
+def test_the_check_keeps_the_file_limit_and_a_restart_bears_a_lowered_one(runs, node):
+    node.request("PUT", "/v1/kv/limited/v", "1")
+    flags = "-name=limited", "-mesh", "-port=auto", "-env-prefix=limited", "-env-restart", QUICK
+    lowered = ["prlimit", "--nofile=500:1000"]
+    program = "sh", "-c", "ulimit -Hn; exec sleep 600"
+    run = runs.start(*flags, "-check-command=ulimit -Sn >> seen", "--", *program, prefix=lowered)
+    run.until("the check", lambda: "status=passing" in run.log)
+    assert (run.directory / "seen").read_text().startswith("500\n")
+    resource.prlimit(run.process.pid, resource.RLIMIT_NOFILE, (300, 300))
+    node.request("PUT", "/v1/kv/limited/v", "2")
+    run.until("the restart", lambda: run.output == "1000\n300\n")
 
 
 def test_the_program_inherits_descriptors_but_not_ours_or_the_tokens(runs, tmp_path):
