@@ -13,7 +13,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -77,11 +77,14 @@ class Workers:
             for name, sidecar in mesh.sidecars.items()
             for number, pid in enumerate(sidecar.workers() or sidecar.pids())
         }
+        self._agent_port = int(mesh.agent.address.rpartition(":")[2])
         self.before = self.now()
 
     def now(self) -> dict[str, tuple[int, int]]:
-        """Descriptors and resident bytes of each."""
-        return {name: (_descriptors(pid), _resident(pid)) for name, pid in self.pids.items()}
+        """Descriptors and resident bytes of each. The pool of connections to the agent varies."""
+        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+        pool = {f"socket:[{it[9]}]" for it in rows if it[2].endswith(f":{self._agent_port:04X}")}
+        return {name: (_descriptors(pid, pool), _resident(pid)) for name, pid in self.pids.items()}
 
     def are_back(self) -> bool:
         """Whether each sidecar is as it was, whichever of its workers has a kept connection."""
@@ -107,8 +110,12 @@ def _by_sidecar(workers: dict[str, tuple[int, int]]) -> dict[str, tuple[int, int
     return sums
 
 
-def _descriptors(pid: int) -> int:
-    return len(list(Path(f"/proc/{pid}/fd").iterdir()))
+def _descriptors(pid: int, without: Container[str] = ()) -> int:
+    count = 0
+    for each in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # closed since the listing
+            count += each.readlink().name not in without
+    return count
 
 
 def _resident(pid: int) -> int:
