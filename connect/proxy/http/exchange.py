@@ -39,6 +39,8 @@ from .parser import (
 )
 from .pool import Checkout, Key, PooledConnection, Unavailable
 
+SMALL_WRITE: Final = 16 * 1024
+"""Bytes. The kernel soon acknowledges a larger part of a response by itself."""
 MAX_INTERIM: Final = 8
 """Maximum 1xx responses before the final one."""
 
@@ -313,10 +315,15 @@ class Exchange:
         try:
             while self._answer is None:
                 if not self._read_head():
-                    return
-            self._read_body()
+                    break
+            else:
+                self._read_body()
         except Malformed as error:
             self._fail(502, "malformed", f"invalid response: {error.reason}")
+        if self._link is not None and not self._route.is_to_proxy and len(content) < SMALL_WRITE:
+            # A server with Nagle's algorithm holds the rest back until this is acknowledged. Its
+            # callers may never keep a connection, and then do not meet that delay without us.
+            self._io.acknowledge(self._link.channel.stream.socket)
 
     def ended(self) -> None:
         """The upstream closed its sending side."""

@@ -279,6 +279,11 @@ class EpollIO:
         code = cast("socket.socket", one).getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return OSError(code, os.strerror(code)) if code else None
 
+    def acknowledge(self, one: Socket) -> None:
+        """Acknowledge the received bytes now."""
+        with suppress(OSError):  # a Unix socket has no acknowledgements
+            cast("socket.socket", one).setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+
     def reset(self, one: Socket) -> None:
         """Close with a reset, so that the peer sees the stream as incomplete."""
         cast("socket.socket", one).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)

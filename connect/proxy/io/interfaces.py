@@ -172,5 +172,8 @@ class WorkerIO(Private, Protocol):
     def failure(self, socket: Socket) -> OSError | None:
         """The pending error of a socket."""
 
+    def acknowledge(self, socket: Socket) -> None:
+        """Acknowledge the received bytes now. The kernel would wait up to 40 ms for a reply."""
+
     def reset(self, socket: Socket) -> None:
         """Close with a reset, so that the peer sees the stream as incomplete."""

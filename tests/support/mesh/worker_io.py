@@ -30,6 +30,8 @@ class End:
         self.ended = False
         self.closed = False
         self.was_reset = False
+        self.acknowledgements = 0
+        """How often the other end has acknowledged without a delay."""
 
     def fileno(self) -> int:
         assert not self.closed, "a closed socket has no number"
@@ -315,6 +317,9 @@ class MemoryIO:
         if one.was_reset:
             return ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")
         return self._failures.pop(one.number, None)
+
+    def acknowledge(self, one) -> None:
+        one.other.acknowledgements += 1
 
     def reset(self, one) -> None:
         one.reset()

@@ -67,6 +67,13 @@ def test_an_allowed_request_is_forwarded_with_its_identity():
     assert answered(world, peer) == FINE
 
 
+@pytest.mark.parametrize("offsets", [(), (5,), (-2,), (5, -2, -1)])
+def test_each_part_of_a_response_but_the_last_is_acknowledged_at_once(world, offsets):
+    peer = world.web().send(get("/"))
+    assert b"".join(answered(world, peer, part) for part in cut(FINE, offsets)) == FINE
+    assert world.applications[-1].acknowledgements == len(offsets)
+
+
 @pytest.mark.parametrize(("request_timeout", "status"), [(15.0, 504), (3.0, 504), (0.0, None)])
 def test_the_request_timeout_applies_until_the_response_starts(world, request_timeout, status):
     world.change(public=replace(world.snapshot.public, request_timeout=request_timeout))
