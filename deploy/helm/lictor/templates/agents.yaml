@@ -93,7 +93,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
-            requests: {cpu: 10m, memory: 96Mi}
+            requests: {cpu: 100m, memory: 96Mi} # callers learn from it that a pod is stopping
           volumeMounts:
             - {name: sockets, mountPath: /run/lictor-mesh/agent, readOnly: true}
             - {name: table, mountPath: /run/lictor-mesh/sync}
