@@ -122,7 +122,8 @@ async def registered(
                 if not agent.http.credential().token:
                     flag = command_line("-service={}", plan.name)
                     advice += f", or lictor-run@ on a host that was invited with {flag}"
-                raise RunFailed(f"the token may not register: {error.body}; {advice}") from error
+                reason = error.body.removesuffix(".")
+                raise RunFailed(f"the token may not register: {reason}; {advice}") from error
             except Refused as error:
                 if error.is_transient and error.code is not ErrorCode.FAILED:
                     raise
