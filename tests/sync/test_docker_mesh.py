@@ -1,7 +1,7 @@
 """The sidecars that labels ask for, and what they learn. tests/containers has a real engine."""
 
 import socket
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import count
 from unittest.mock import Mock
 
@@ -15,8 +15,14 @@ from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.container.builtin_proxy import calls_unready_neighbor
-from lictor.run.container.instance import application_host, gone_hosts, neighbors_of
+from lictor.run.container.instance import (
+    application_host,
+    gone_hosts,
+    listening_hosts,
+    neighbors_of,
+)
 from lictor.sync.docker.containers import Config, Container, Image, Listing
+from lictor.sync.docker.engine import Event
 from lictor.sync.docker.mesh import Mesh
 from lictor.sync.docker.mesh_folder import Folder
 from lictor.sync.docker.mesh_plan import OWNER, SUFFIX, Sidecars, Template
@@ -246,6 +252,15 @@ def test_the_application_sees_loopback_only_if_it_listens_only_there(listening, 
     assert application_host(listening.split(), "10.0.0.2") == host
 
 
+def test_a_port_has_the_hosts_of_its_listeners_and_none_of_a_connection():
+    with socket.create_server(("127.0.0.2", 0)) as server:
+        port = server.getsockname()[1]
+        with socket.create_connection(("127.0.0.2", port)), server.accept()[0]:
+            assert "127.0.0.2" in listening_hosts(port)
+            server.close()
+            assert "127.0.0.2" not in listening_hosts(port)
+
+
 @pytest.mark.parametrize(
     ("caller", "port", "endpoints", "waits"),
     [(3, 80, 0, True), (3, 80, 1, False), (3, 81, 0, False), (2, 80, 0, False)],
@@ -364,6 +379,25 @@ def engine(tmp_path):
     engine = Engine(tmp_path / "data")
     engine.apps = [app("web-1")]
     return engine
+
+
+@pytest.mark.parametrize(
+    ("action", "name", "hurries"),
+    [("start", f"a{SUFFIX}", False), ("die", f"a{SUFFIX}", True), ("start", "a", True)],
+)
+def test_only_the_start_of_a_sidecar_does_not_hurry_the_next_list(engine, action, name, hurries):
+    actor, observer = {"Attributes": {"name": name, OWNER: "sync"}}, engine.mesh.observer
+    observer.receive(msgspec.convert({"Action": action, "Actor": actor}, Event))
+    assert observer.changed.is_set() == hurries
+
+
+def test_a_container_that_restarts_while_its_sidecar_starts_waits_for_no_interval(engine):
+    starting = Future()
+    for start in "23":
+        engine.apps = [app("web-1", start=start)]
+        engine.mesh.sync(Mock(submit=Mock(return_value=starting)))
+    starting.set_result("")
+    assert engine.mesh.observer.changed.is_set()
 
 
 def test_after_a_build_new_sidecars_get_the_new_image_and_running_ones_stay(engine):

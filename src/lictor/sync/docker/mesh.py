@@ -112,11 +112,13 @@ class Mesh:
             name: it for name, it in self._attempts.items() if now < it[0] + RESTART_PAUSE
         }
         for name, change in changes.items():
-            is_repeated = name in self._attempts and self._attempts[name][1] == change.config
-            if name not in self._pending and not is_repeated:
+            if name in self._attempts and self._attempts[name][1] == change.config:
+                continue
+            if name in self._pending:
+                self._pending[name].add_done_callback(lambda _: self.observer.changed.set())
+            else:
                 self._attempts[name] = now, change.config
                 self._pending[name] = executor.submit(self._apply, name, change)
-                self._pending[name].add_done_callback(lambda _: self.observer.changed.set())
 
     def _write_folder(self) -> None:
         token, self._folder_error = None, ""

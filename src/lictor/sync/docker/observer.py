@@ -13,6 +13,7 @@ from lictor.sync.term import Retries
 
 from .containers import Config, Listing
 from .engine import Engine, Event
+from .mesh_plan import OWNER, SUFFIX
 from .registrator import VARIABLE
 
 REPLAY: Final = 3600.0
@@ -50,9 +51,13 @@ class Observer:
 
     def receive(self, event: Event) -> None:
         """Hurry the next list, and record a signal: no list shows that a stop has begun."""
+        attributes = event.actor.attributes or {}
+        name = attributes.get("name", "")
+        if event.action == "start" and OWNER in attributes and name.endswith(SUFFIX):
+            return  # a list can cost the engine 15 ms for each container
         with self._lock:
             if event.action == "kill":
-                signal = (event.actor.attributes or {}).get("signal", "")
+                signal = attributes.get("signal", "")
                 self._signals.setdefault(event.actor.id, {})[signal] = event.time_nano / 1e9
             elif event.action in {"start", "destroy"}:
                 self._signals.pop(event.actor.id, None)
