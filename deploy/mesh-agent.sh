@@ -49,9 +49,12 @@ if [ -n "${LICTOR_NET:-}" ] && grep -Eq "^[^[:space:]]+[[:space:]]00000000[[:spa
 a browser's token: give the network admin-lictor IPv6 too"
 fi
 
+new_secret() { cat /proc/sys/kernel/random/uuid >/run/lictor/sync.token; }
+
 # One process creates the tokens, and the sync's comes first: the applications' calls wait for it.
 create_tokens() {
     python3 - <<'END'
+import sys
 import time
 from pathlib import Path
 
@@ -65,11 +68,14 @@ def policy(name, rules):
         http.put("/v1/acl/policy", body={"Name": name, "Rules": rules})
     return {"Name": name}
 
+until = time.monotonic() + 60
 while True:
     try:
         own = policy("docker-mesh", 'service_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }')
         break
-    except AgentError:  # the agent is starting, and logs why it cannot
+    except AgentError as error:  # the agent is starting
+        if time.monotonic() > until:
+            sys.exit(f"The mesh's tokens are not created yet: {error}")
         time.sleep(0.05)
 secret = Path("/run/lictor/sync.token").read_text().strip()
 http.put("/v1/acl/token", body={"Description": "Docker sync", "SecretID": secret, "Policies": [own]})
@@ -82,7 +88,6 @@ END
 
 if [ ! -e /data/configured ] || [ ! -s /run/lictor/sync.token ]; then
     rm -f /data/configured
-    new_secret() { cat /proc/sys/kernel/random/uuid >/run/lictor/sync.token; }
     new_secret # now, so that the sidecars have it by the time that it is valid
     {
         until create_tokens; do sleep 1 && new_secret; done
