@@ -18,7 +18,7 @@ from lictor.run.container.builtin_proxy import calls_unready_neighbor
 from lictor.run.container.instance import (
     application_host,
     gone_hosts,
-    listening_hosts,
+    listening_hosts_by_netlink,
     neighbors_of,
 )
 from lictor.sync.docker.containers import Config, Container, Image, Listing
@@ -256,9 +256,9 @@ def test_a_port_has_the_hosts_of_its_listeners_and_none_of_a_connection():
     with socket.create_server(("127.0.0.2", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(("127.0.0.2", port)), server.accept()[0]:
-            assert "127.0.0.2" in listening_hosts(port)
+            assert "127.0.0.2" in listening_hosts_by_netlink(port)
             server.close()
-            assert "127.0.0.2" not in listening_hosts(port)
+            assert "127.0.0.2" not in listening_hosts_by_netlink(port)
 
 
 @pytest.mark.parametrize(

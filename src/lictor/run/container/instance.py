@@ -114,7 +114,7 @@ def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> s
     return {it.address for it in places} - used
 
 
-def listening_hosts(port: int) -> list[str]:
+def listening_hosts_by_netlink(port: int) -> list[str]:
     """The addresses with a listener on ``port``. ``/proc/net/tcp`` would take 10 ms to read."""
     found = (it.addresses[0] for it in tcp_sockets(LISTENING) if it.port == port)
     return sorted({str(ip_address(it)) for it in found})
@@ -243,10 +243,10 @@ class ContainerInstance:
         own = self._settings
         if self._failure:
             return Result("critical", self._failure)
-        if not (own.is_undeclared or (listening := listening_hosts(own.port))):
+        if not (own.is_undeclared or (listening := listening_hosts_by_netlink(own.port))):
             advice = "If the container only calls, give it the label lictor.port: none."
             return Result("critical", f"Nothing listens on port {own.port}. {advice}")
-        if not listening_hosts(SIDECAR_PORT):
+        if not listening_hosts_by_netlink(SIDECAR_PORT):
             return Result("critical", "The sidecar does not listen yet.")
         if own.is_undeclared:
             return Result("passing", "The container is running.")

@@ -29,7 +29,7 @@ from lictor.runtime.system import system_runtime
 from lictor.sync.docker import sidecar_settings as shared
 from lictor.sync.docker.sidecar_settings import Settings, Table
 
-from .instance import ContainerInstance, gone_hosts, listening_hosts, neighbors_of
+from .instance import ContainerInstance, gone_hosts, listening_hosts_by_netlink, neighbors_of
 from .network import OUTBOUND_PORT, Sockets, refuse_calls
 from .resolver import Resolver
 
@@ -111,7 +111,7 @@ class Sidecar:
         if self._builtin is not None:
             return bool(readiness(self._builtin.feed, self._builtin.supervisor)["Ready"])
         ports = [OUTBOUND_PORT, *([] if self._settings.is_job else [shared.OTHER_PORTS])]
-        return all(map(listening_hosts, ports))
+        return all(map(listening_hosts_by_netlink, ports))
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Wait for the agent and for a valid token, and then serve until ``stopping`` is set."""
