@@ -10,10 +10,11 @@ import pytest
 from support.fake_docker import container
 
 from lictor.client.errors import BadConnectionSettings
+from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.proxycfg.neighbors import Neighbors
-from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
+from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Neighbor, Upstream
 from lictor.run.container.builtin_proxy import calls_unready_neighbor
 from lictor.run.container.instance import (
     application_host,
@@ -273,6 +274,20 @@ def test_first_calls_wait_only_for_a_called_neighbor(monkeypatch, caller, port, 
     clusters = {"db": Cluster(name="db", sni="", endpoints=listed)}
     db = Upstream(name="db", bind=at, clusters=clusters, order=("db",), neighbor_addresses=(at,))
     assert calls_unready_neighbor([db]) == waits
+
+
+@pytest.mark.parametrize(("listed", "waits"), [("former", True), ("running", False)])
+def test_first_calls_wait_while_the_catalog_lacks_the_called_container(monkeypatch, listed, waits):
+    call = TcpSocket(socket.AF_INET, bytes([9, 9, 0, 80, 10, 0, 0, 3, *bytes(12), 10, 0, 0, 2]))
+    monkeypatch.setattr("lictor.run.container.builtin_proxy.tcp_sockets", lambda _: [call])
+    at = Address(host="10.0.0.2", port=80)
+    endpoint = Endpoint(host="10.0.0.9", port=21000, identity="", service_id=listed)
+    clusters = {"db": Cluster(name="db", sni="", endpoints=(endpoint,))}
+    db = Upstream(name="db", bind=at, clusters=clusters, order=("db",))
+    running = Neighbor(proxy_id="running", hosts=(at.host,), port=80)
+    neighbors = Neighbors({"db": (at,)}, containers={"db": (running,)})
+    upstreams = neighbors.applied(db, ServiceIdentity("a.consul", "dc1", "web"), "web")
+    assert calls_unready_neighbor(list(upstreams)) == waits
 
 
 class Engine:

@@ -29,9 +29,17 @@ NEIGHBOR_WAIT: Final = 5.0
 
 
 def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
-    """Whether a socket of this network calls a container whose service is not yet healthy."""
+    """Whether a socket of this network calls a container that is not yet healthy.
+
+    In the part for one container, an endpoint with a priority is another instance. After the
+    agent's restart, the catalog lists such instances of removed containers for some seconds.
+    """
     called = {it.peer for it in tcp_sockets(CONNECTING | CONNECTED) if not it.is_local}
-    unready = [it for it in upstreams if all(each.is_critical for each in it.endpoints)]
+    unready = [
+        it
+        for it in upstreams
+        if all(each.is_critical or (it.part and each.priority) for each in it.endpoints)
+    ]
     addresses = [(at.host, at.port) for it in unready for at in it.neighbor_addresses]
     containers = (one for it in unready for one in it.containers)
     addresses += [(at, port) for one in containers for at in one.hosts for port in one.other_ports]
