@@ -22,6 +22,16 @@ OWNERS = {
 from lictor.process.subprocess_runner import Subprocess
 Subprocess(command, shell=False, variables={}).wait()
 """,
+    "an owner whose files an upgrade has removed": """
+import shutil, tempfile
+from lictor.process.subprocess_runner import Subprocess
+from lictor.runtime import watchdog
+with tempfile.TemporaryDirectory() as folder:
+    watchdog.__file__ = shutil.copy(watchdog.__file__, folder)
+    child = Subprocess(("sh",), shell=False, variables={}, stdin=-1)
+child.feed(sys.argv[1].encode())
+child.wait()
+""",
     "script check": """
 from lictor.runtime.system import SystemClock
 from lictor.registry.agent.checks.probers import RealScripts

@@ -76,15 +76,19 @@ class _Watchdog:
         return self._pipe is not None
 
     def _start(self) -> None:
+        source = os.open(watchdog.__file__, os.O_RDONLY)
         theirs, ours = os.pipe()
-        shell = [SHELL, "-c", STAND_IN, "lictor-watchdog"] if os.access(SHELL, os.X_OK) else []
+        command = [sys.executable, "-I", "-S", watchdog.__file__]
+        if os.access(SHELL, os.X_OK) and os.access(kept := f"/dev/fd/{source}", os.R_OK):
+            # by then, an upgrade may have replaced the file; its name only marks the process
+            command = [SHELL, "-c", STAND_IN, "lictor-watchdog", *command[:-1], kept, command[-1]]
         try:
             process = subprocess.Popen(  # noqa: S603  (our own interpreter and file)
-                [*shell, sys.executable, "-I", "-S", watchdog.__file__],
+                command,
                 stdin=theirs,
                 stdout=theirs,  # for the shell, which takes stdin from a background job
                 stderr=subprocess.DEVNULL,
-                pass_fds=self.descriptors,
+                pass_fds=[source, *self.descriptors],
                 cwd="/",
                 env={name: value for name, value in os.environ.items() if name != VARIABLE},
                 start_new_session=True,
@@ -94,6 +98,7 @@ class _Watchdog:
             raise
         finally:
             os.close(theirs)
+            os.close(source)
         self._pipe, self.group = ours, process.pid
         threading.Thread(target=process.wait, name="watchdog", daemon=True).start()
 

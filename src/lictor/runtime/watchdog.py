@@ -229,7 +229,7 @@ def main() -> None:
     with suppress(OSError):  # if fork fails, stay the owner's child
         if os.fork():
             return
-    watch(0, sys.argv[1:])
+    watch(0, sys.argv[2:])
 
 
 if __name__ == "__main__":
