@@ -78,6 +78,7 @@ ALLOWED_CALLS = {
     "src/lictor/process/terminal.py": FILES,
     # they wait for another thread, not for a time
     "src/lictor/process/signals.py": {"time.sleep"},
+    "src/lictor/process/slow_reader.py": {"time.monotonic"},
     "src/lictor/runtime/gil.py": {"time.sleep"},
     # Unix sockets, and descriptors that pass between processes
     "connect/firewall/kernel.py": SOCKETS,

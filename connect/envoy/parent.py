@@ -9,6 +9,7 @@ without ``site``, which imports little, since it lives as long as Envoy does::
 import fcntl
 import json
 import os
+import select
 import signal
 import socket
 import sys
@@ -267,7 +268,8 @@ def wait_for_spans(envoy: Envoy, deadline: float) -> None:
 
 def _log(text: str) -> None:
     try:
-        os.write(2, f"==> {text}\n".encode())
+        if select.select([], [2], [], ADMIN_TIMEOUT)[1]:  # a stopped reader must not hold us up
+            os.write(2, f"==> {text}\n".encode())
     except OSError:
         return  # Ctrl-C also ends the reader of a pipe, and the drain must go on
 

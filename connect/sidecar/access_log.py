@@ -15,6 +15,7 @@ from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.access_log import Access, line
 from lictor.connect.proxy.parent.access_format import AccessFormat
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT
+from lictor.process.slow_reader import SlowReader
 from lictor.process.terminal import as_text
 from lictor.runtime.escaping import escape_block
 from lictor.runtime.interfaces import Clock
@@ -38,6 +39,7 @@ class _Output:
         self._file = None if isinstance(target, str) else target
         self._render = render
         self._opened_at = 0.0
+        self._reader = SlowReader()
 
     def open(self, now: float) -> BinaryIO:
         """The open file. Raises OSError or, for an invalid path, ValueError."""
@@ -57,6 +59,8 @@ class _Output:
     def write(self, access: Access, now: float) -> None:
         """Write the line of ``access``. Raises as :meth:`open`."""
         file, text = self.open(now), self._render(access)
+        if not (self._path or self._reader.has_room(file)):
+            raise BlockingIOError("its reader is too slow")
         file.write(escape_block(as_text(text)).encode() if file.isatty() else text)
         file.flush()
 

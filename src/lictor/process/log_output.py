@@ -21,6 +21,7 @@ from lictor.runtime.escaping import escape, escape_block
 from lictor.runtime.logs.debug_log import DEBUG_LOG
 
 from . import journal
+from .slow_reader import SlowReader
 
 LEVELS: Final = {
     "TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERROR": 40,
@@ -47,14 +48,30 @@ class _Log:
         self.error = self.exception = self.critical = self.err = partial(write, journal.ERROR)
 
 
-def write_stdout(line: str) -> None:
-    """Print and flush ``line``. A write error drops it: logging must never fail the caller.
+class _Stdout:
+    """Standard output, and the number of lines that its reader was too slow for."""
 
-    The causes are a full disk, a closed pipe, and characters that the terminal cannot encode.
-    """
-    with suppress(OSError, UnicodeError):
-        sys.stdout.write(escape_block(line) + "\n")
-        sys.stdout.flush()
+    def __init__(self) -> None:
+        self._reader, self._dropped = SlowReader(), 0
+
+    def write(self, line: str) -> None:
+        """Print and flush ``line``. A write error drops it: logging must never fail the caller.
+
+        The causes are a full disk, a closed pipe, and characters that the terminal cannot encode.
+        """
+        if not self._reader.has_room(sys.stdout):
+            self._dropped += 1
+            return
+        with suppress(OSError, UnicodeError):
+            sys.stdout.write(escape_block(line) + "\n")
+            sys.stdout.flush()
+        if count := self._dropped:
+            self._dropped = 0
+            structlog.get_logger().warning("log lines dropped for a slow reader", count=count)
+            self._dropped += count if self._dropped else 0
+
+
+write_stdout: Final = _Stdout().write
 
 
 def _write_log(priority: int, line: str) -> None:
