@@ -166,7 +166,7 @@ class PeerTransport:
     @property
     def is_shut_out(self) -> bool:
         """Whether a peer refuses this member, because it also answers at another address."""
-        return bool(self._moves.refused_by) and self._moves.is_shut_out(self._address)
+        return self._moves.is_shut_out(self._address)
 
     async def answers_elsewhere(self, member: int, address: str) -> bool:
         """Whether another process answers as ``member`` at ``address``."""
@@ -227,7 +227,7 @@ class PeerTransport:
 
     def send(self, messages: Sequence[AnyMessage]) -> None:
         """Queue ``messages``, in order per receiver. They may be lost; never raises."""
-        if self._closed or self.is_shut_out:
+        if self._closed or (self._moves.refused_by and self.is_shut_out):  # spares a call
             return
         lost: dict[int, None] = {}
         for message in messages:
@@ -339,7 +339,7 @@ class PeerTransport:
                     self._on_control(stream, decode_control(kind, payload))
             if messages and self._receiver is not None:
                 self._check_cluster(stream.peer, stream.cluster_id)
-                if not self.is_shut_out:
+                if not (self._moves.refused_by and self.is_shut_out):
                     self._receiver.step(messages)
         except MalformedMessage as error:
             stream.refuse(Rejected(Reason.MALFORMED, str(error)))
