@@ -199,7 +199,14 @@ def serve(directory: Path) -> None:
 
 def _use_programs(directory: Path, folders: Sequence[Path]) -> None:
     """Make this process, and the script ``enter``, use our engine and none of this machine's."""
-    path = os.pathsep.join(map(str, (*folders, FETCHED / "bin", programs.PATH)))
+    (dig := directory / "bin/dig").parent.mkdir(exist_ok=True)
+    found = programs.find("dig")  # a fetched one finds its libraries only by this variable
+    libraries = programs.environment(found).get("LD_LIBRARY_PATH", "")
+    dig.write_text(
+        f'#!/bin/sh\nLD_LIBRARY_PATH={shlex.quote(libraries)} exec {shlex.quote(found)} "$@"\n'
+    )
+    dig.chmod(0o755)
+    path = os.pathsep.join(map(str, (*folders, dig.parent, FETCHED / "bin", programs.PATH)))
     variables = {
         "PATH": path,
         "DOCKER_HOST": ADDRESS,
