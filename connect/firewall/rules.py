@@ -248,6 +248,7 @@ def container_inbound(
     marked = [f"{_SYN} {family} dscp {MESH_DSCP}" for family in ("ip", "ip6")]
     marked = marked if ports.needs_mark else [_SYN]
     hosts = [(_family(at), at, port) for at in ports.gateways for port in ports.for_host]
+    from_host = [f"{family} saddr {at} tcp dport {port} accept" for family, at, port in hosts]
     own = [f"tcp dport {ports.sidecar}"] if ports.sidecar else []
     redirection = []
     if ports.other_ports:
@@ -258,6 +259,7 @@ def container_inbound(
             "fib daddr type != local accept",
             "ip daddr 127.0.0.0/8 accept",
             *(f"tcp dport {port} accept" for port in sorted(direct)),
+            *from_host,
             *(f"tcp dport {it} redirect to :{ports.sidecar}" for it in [ports.declared] if it),
             *(f"{each} redirect to :{ports.other_ports}" for each in marked),
         ]
@@ -269,7 +271,7 @@ def container_inbound(
             "iif lo accept",
             *(f"{listener} {_TRANSFER}" for listener in own),
             *(f"{protocol} dport {port} accept" for port, protocol in ports.public),
-            *(f"{family} saddr {at} tcp dport {port} accept" for family, at, port in hosts),
+            *from_host,
             *(f"{listener} {each} ct mark set {MESH_DSCP}" for listener in own for each in marked),
             *(f"{listener} accept" for listener in own),
             *(f"{each} {reset}" for each in marked),

@@ -8,6 +8,7 @@ import shutil
 import socket
 import sys
 import tempfile
+from functools import partial
 from ipaddress import IPv4Address, ip_network
 from pathlib import Path
 from unittest.mock import patch
@@ -28,6 +29,25 @@ ADMIN = "admin-lictor"
 ESTABLISHED = "01"
 BUILD_ONLY = ("pyproject.toml", "requirements.lock", "deploy/package/libraries.py")
 """Only root reads these, during the build. With their modes, the libraries' layer is reused."""
+GREETER = """
+import socket
+server = socket.create_server(("", 9000))
+for _ in range(1000):
+    link = server.accept()[0]
+    link.sendall(b"hi")
+"""
+ASK = """
+import socket, sys, time
+time.sleep(3)  # a labelled caller gets its sidecar meanwhile
+for target in sys.argv[1:]:
+    try:
+        link = socket.create_connection(tuple(target.split(":")), 10)
+        link.sendall(b"PING\\r\\n")
+        if link.recv(2) in (b"hi", b"+P"):
+            print(target)
+    except OSError:
+        pass
+"""
 
 
 class SetupsStory(ExampleStory):
@@ -175,6 +195,22 @@ class RemappedStory(SetupsStory):
                 self.start_and_deny()
             finally:
                 self.stack.compose("down", "--volumes", "--timeout=0")
+
+    def expect_closed(self, what: str) -> None:
+        """The kernel may let a neighbor connect to a sidecar, so this asks for an answer."""
+        with self.steps(f"{what}, and the mesh reaches every port"):
+            labels = "--label=lictor.mesh=tcp", "--label=lictor.service=greeter"
+            flags = "--detach", "--network-alias=greeter", "--publish=127.0.0.1:9000:9000"
+            greeter = self.run(*flags, *labels, code=GREETER).strip()
+            try:
+                ask = partial(self.run, "--rm", code=ASK, words=["greeter:9000", "redis:6379"])
+                caller = labels[0], "--label=lictor.service=caller"
+                self.until("answers", lambda: "greeter:9000" in ask(*caller))
+                expect(not ask(), "no answer for a caller outside the mesh")
+                with socket.create_connection(("127.0.0.1", 9000), 10) as from_host:
+                    expect(from_host.recv(2) == b"hi", "an answer for the host")
+            finally:
+                docker("rm", "--force", greeter)
 
 
 def copy_context(target: Path, *, umask: int) -> None:

@@ -7,6 +7,7 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from ipaddress import ip_interface
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -51,7 +52,13 @@ def capture(settings: Settings) -> Sockets | None:
         if not settings.name:
             return None
         sockets = listen(settings)
-        _redirect(firewall, settings, [str(ip_interface(it).network) for it in settings.interfaces])
+        subnets = [str(ip_interface(it).network) for it in settings.interfaces]
+        try:
+            _redirect(firewall, settings, subnets)
+        except FirewallError:  # in a user namespace, recent kernels let no rule mark a packet
+            _redirect(firewall, settings, ())
+            ports = replace(ports, needs_mark=False)
+            firewall.run(rules.container_inbound(ports, listening))
         try:
             firewall.run(rules.container_inbound(ports, listening, logs_udp=True))
             dropped = netlink.packet_log(rules.UDP_LOG_GROUP)
