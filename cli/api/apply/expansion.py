@@ -150,6 +150,8 @@ def _position(error: yaml.MarkedYAMLError) -> int:
 def _refuse_ambiguous(text: str, loader: type) -> None:
     """Refuse what PyYAML, which follows YAML 1.1, would split otherwise than YAML 1.2 does."""
     for token in yaml.scan(text, Loader=loader):
+        assert token.start_mark  # the scanner marks both ends of every token
+        assert token.end_mark
         start, end = token.start_mark.index, token.end_mark.index
         is_joined = text[end : end + 1] not in " \t\r\n,]}"
         is_indicator = isinstance(token, yaml.KeyToken | yaml.AnchorToken) and start < end
