@@ -9,7 +9,7 @@ images:
   # Build it from the Dockerfile, and name your registry here.
   - name: lictor
     newName: registry.example.com/lictor
-    newTag: 0.5.0
+    newTag: 0.6.0
 configMapGenerator:
   - name: lictor-sync
     namespace: lictor
