@@ -406,7 +406,7 @@ def test_every_page_works_for_any_name(tab, api, case):
     api.register(name, service, {"Name": name, "ServiceID": name, "Output": f"output of {case}"})
     api("PUT", "config", {"Kind": "service-resolver", "Name": name, "ConnectTimeout": "7s"})
     tab.go("services")
-    follow(name)
+    follow("".join(c if c.isprintable() else f"\\u{ord(c):04x}" for c in name))
     tab.click("Routing")
     tab.shows("7s")
     tab.click("Timeline")
