@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from http import HTTPStatus
 from io import BytesIO
 from typing import Final
 
@@ -11,13 +12,25 @@ from lictor.registry.errors import Refused
 from lictor.registry.snapshots.archive import CHUNK_BYTES, Damaged, verify
 from lictor.registry.snapshots.consul.reader import Reader
 
-from .consul import ConsulClient
+from .consul import ConsulClient, ConsulRefused
 
 TIMEOUT: Final = 300.0
+RETRIES: Final = 2
+"""A Consul follower sometimes answers 500, because its leader has reset the forwarded request."""
 
 
 async def fetch(consul: ConsulClient) -> bytes:
     """A snapshot archive with every write that Consul has acknowledged."""
+    for _ in range(RETRIES):
+        try:
+            return await _read(consul)
+        except ConsulRefused as error:
+            if error.status != HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise
+    return await _read(consul)
+
+
+async def _read(consul: ConsulClient) -> bytes:
     return (await consul.read("/v1/snapshot", timeout=TIMEOUT)).body
 
 

@@ -161,6 +161,20 @@ async def test_a_consul_that_does_not_fit_is_refused_by_name(cluster, world):
     assert records(cluster) == [None]
 
 
+@beside_consul(1)
+async def test_a_snapshot_that_consul_fails_to_forward_is_requested_again(cluster, monkeypatch):
+    consul, respond, statuses = cluster.consul, cluster.consul.respond, iter([500, 200] * 2)
+
+    async def fail_every_other_snapshot(target):
+        if target == "/v1/snapshot":
+            consul.statuses[target] = next(statuses)
+        return await respond(target)
+
+    monkeypatch.setattr(consul, "respond", fail_every_other_snapshot)
+    assert (await step(cluster, "plan", token=ROOT)).json()["Refusals"] == []
+    assert (await step(cluster, "start", token=ROOT)).status == 200
+
+
 @beside_consul(1, **{"acl.down_policy": "deny"})
 async def test_a_down_policy_that_cannot_be_enforced_is_refused(cluster):
     [refusal] = (await step(cluster, "start", token=ROOT)).json()["Refusals"]
