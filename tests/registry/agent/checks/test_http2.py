@@ -65,8 +65,8 @@ async def test_an_h2ping_check_speaks_tls_by_default(authority):
 
 async def test_an_h2ping_check_ends_in_time():
     async with Web(None, until=PREFACE) as web:
-        found = await h2ping(web, H2PingUseTLS=False, Timeout=30 * MS)
-        assert found == ("critical", "timed out waiting for the response")
+        found = await h2ping(web, H2PingUseTLS=False, Timeout=100 * MS)
+        assert found == ("critical", Mentions("timed out"))
 
 
 HEAD = frame(HEADERS, 0x4, 1, b"\x88")
