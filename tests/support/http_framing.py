@@ -12,6 +12,8 @@ from lictor.registry.http.server.headers import BadRequest
 from lictor.registry.http.server.parser import RequestParser
 
 _NON_ASCII_TARGET = re.compile(rb"[^ \n]+ [^ \n]*[\x80-\xff]")
+_HEAD_END = re.compile(rb"\n\r?\n")
+_SURPLUS_DIGITS = re.compile(rb"(?im)^(content-length:\s*)(\d+)(?=\d{20}\s)")
 
 
 def ours(data, cuts=()):
@@ -60,8 +62,9 @@ def theirs(data):
 def check(data, cuts=()):
     """Assert that h11 frames every request that we accept as we do; return those requests.
 
-    We accept two things that h11 refuses, and neither affects framing: empty lines in front of a
-    request, and non-ASCII bytes in its target. h11 is given the request without them.
+    We accept three things that h11 refuses, and none affects framing: empty lines in front of a
+    request, non-ASCII bytes in its target, and a length of over 20 digits that begins with zeros
+    or that chunks override. h11 is given the request without them.
     """
     found = ours(data)
     assert ours(data, cuts) == found
@@ -73,6 +76,8 @@ def check(data, cuts=()):
             line, _, after = rest.partition(b"\n")
             rest = re.sub(rb"[\x80-\xff]", b"x", line) + b"\n" + after
             expected = rest.split(b" ")[1].decode()
+        at = _HEAD_END.search(rest).end()
+        rest = _SURPLUS_DIGITS.sub(lambda one: one[1] + b" " * len(one[2]), rest[:at]) + rest[at:]
         assert theirs(rest) == (method, expected, body, end - start), rest
         start = end
     return found
@@ -88,7 +93,7 @@ HEADERS = [
     b"Transfer-Encoding: Chunked\t", b"Transfer-Encoding: identity", b"Transfer-Encoding:",
     b"Transfer-Encoding: gzip, chunked", b"Transfer-Encoding: \x0bchunked", b" chunked", b"\t1",
     b"Connection: close", b"Connection: upgrade", b"Upgrade: h2c", b"Expect: 100-continue",
-    b"Host: y", b"A:", b"A: b",
+    b"Host: y", b"A:", b"A: b", b"Content-Length: %030d" % 1, b"Content-Length: " + b"5" * 30,
 ]  # fmt: skip
 NOISE = [b"", b"\r", b"\n", b"\r\n", b" ", b"\t", b"\x00", b"\xc3", b":", b";", b",", b"0", b"f"]
 
