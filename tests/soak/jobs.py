@@ -4,6 +4,7 @@ It fails if a request does, or if an agent or a proxy grows by more than 5% over
 """
 
 import argparse
+import asyncio
 import resource
 import signal
 import sys
@@ -15,11 +16,15 @@ from statistics import median
 from support.site.jobs import Jobs, shrink_budgets
 from support.site.processes import ProcessSite
 
+from lictor.registry.server.leader import tombstones
+
 MAX_GROWTH = 0.05
 THOROUGH_EVERY = 8
 MAX_FAILURES = 200
 """Failed jobs after which memory is no longer worth measuring."""
 ROUNDS = 40
+MIN_ROUND_SECONDS = (tombstones.MIN_AGE + 2 * tombstones.INTERVAL) / (ROUNDS // 2)
+"""Servers grow until they have begun to reap tombstones, so the first half must last that long."""
 SAMPLES = 3
 """Rounds whose median is compared, since a snapshot may be under way at the end of one."""
 
@@ -42,6 +47,7 @@ def run(site, count, concurrency):
     for number in range(1, ROUNDS + 1):
         more = count * number // ROUNDS - done
         site.run(jobs.run(more))
+        site.run(asyncio.sleep(began + number * MIN_ROUND_SECONDS - time.monotonic()))
         done += more
         for name, each in processes.items():
             assert each.process.poll() is None, f"{name} has stopped"
