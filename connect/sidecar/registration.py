@@ -22,6 +22,8 @@ from .options import Registration
 
 TTL: Final = 30.0
 """The TTL of the proxy's heartbeat check, in seconds."""
+TAKE_OVER_INTERVAL: Final = 0.05
+"""Seconds between checks for a take-over. A successor must heartbeat before the next reload."""
 
 log = structlog.get_logger("proxy")
 
@@ -43,7 +45,7 @@ async def stay_registered(
     try:
         while True:
             while not is_in_charge():
-                await clock.sleep(POLL_INTERVAL)
+                await clock.sleep(TAKE_OVER_INTERVAL)
             token = credential_of(agent).token
             try:
                 if not await _heartbeat(agent, registration) or token != registered_with:

@@ -11,6 +11,7 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.admin import AdminFailed, serve_admin
 from lictor.connect.sidecar.options import Registration
 from lictor.connect.sidecar.registration import stay_registered
+from lictor.raft.simulation.world import World
 from lictor.runtime.system import SystemClock
 
 pytestmark = pytest.mark.acceptance
@@ -39,6 +40,24 @@ async def test_a_stopping_proxy_deregisters_and_does_not_register_again():
     staying.cancel()
     await asyncio.wait([staying])
     assert agent.requests == ["check/pass/p-ttl", "service/register", "service/deregister/p"]
+
+
+def test_a_successor_that_is_soon_replaced_itself_has_sent_a_heartbeat():
+    agent = Agent()
+    registration = Registration(id="p", name="p", service="web", address=Address("::", 1))
+
+    async def serve(clock):
+        began = clock.now()
+        staying = asyncio.ensure_future(
+            stay_registered(agent, clock, registration, lambda: 0.1 < clock.now() - began < 0.3)
+        )
+        await clock.sleep(1)
+        staying.cancel()
+        await asyncio.wait([staying])
+
+    with World(seed=1) as world:
+        world.run(serve(world.host("proxy").runtime.clock))
+    assert agent.requests == ["check/pass/p-ttl", "service/register"]
 
 
 async def test_a_service_identity_is_enough_to_register():
