@@ -109,12 +109,23 @@ class Incident:
         return self.rng.choice(leaders if leaders and self.rng.random() < 0.4 else self.site.names)
 
     async def roles(self):
-        """The leader, then the followers in random order, once all of them vote."""
+        """The leader, then the followers in random order, once any two of them are a quorum."""
         await self.site.until(self.site.all_vote)
+        await self.site.until(self._all_count)
         leader = await self.site.leader()
         followers = [name for name in self.site.servers if name != leader]
         self.rng.shuffle(followers)
         return leader, *followers
+
+    async def _all_count(self):
+        """Whether each server's log is whole, and its present address is committed."""
+        site = self.site
+        running = [site.agents[name] for name in site.servers if name in site.agents]
+        if any(agent.server.raft.is_recovering for agent in running):
+            return False
+        found = await site.api(site.servers[0], "management").get("/v1/operator/raft/configuration")
+        committed = {each["Node"]: each["Address"].rpartition(":")[0] for each in found["Servers"]}
+        return committed == {name: site.address(name)[0] for name in site.servers}
 
     def check_running(self, name):
         failed = self.site.agents[name].failed
