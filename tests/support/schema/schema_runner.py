@@ -30,8 +30,15 @@ GONE = ("ConnectionRefusedError", "TimeoutError")
 NEWER_PARAMETERS = frozenset({"after", "merge-central-config", "pem", "servicename"})
 NEWER_MEMBERS = frozenset(
     {"TemplatedPolicies", "Locality", "Permissions", "Targets", "BindVars", "TokenNameFormat"}
+    | {"TLSServerName", "TCPUseTLS", "UDP", "H2PING", "H2PingUseTLS", "OSService"}
+    | {"DisableRedirects", "FailuresBeforeWarning"}
 )
 """What 1.8.7 passes over or refuses, and we look at: docs/reference/deviations.md."""
+
+LEGACY_TOKENS = tuple(
+    f"/v1/acl/{verb}" for verb in ("list", "info", "create", "update", "clone", "destroy")
+)
+"""1.8.7 ignores ``dc`` on these paths."""
 
 BEFORE_AUTHORIZATION = (
     "Failed to create boolean expression evaluator: ",
@@ -193,6 +200,8 @@ class Runner:
             return NEWER_PARAMETERS | {"cas"}
         if request.path.startswith("/v1/agent/force-leave/"):
             return NEWER_PARAMETERS | {"wan"}
+        if request.path.startswith(LEGACY_TOKENS):
+            return NEWER_PARAMETERS | {"dc", "filter"}
         nonsense = replace(request, query=(("filter", "("),), token=MANAGEMENT)
         if request.method == "GET" and send(self._theirs, nonsense).status != 500:
             return NEWER_PARAMETERS | {"filter"}
