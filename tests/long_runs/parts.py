@@ -108,7 +108,7 @@ SOAK = [
     Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
-    Part("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
+    Part("jobs", 500, "-m soak.jobs --jobs 6000", "envoy"),
     Part("live-move", 800, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]

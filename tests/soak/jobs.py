@@ -25,6 +25,8 @@ MAX_FAILURES = 200
 ROUNDS = 40
 MIN_ROUND_SECONDS = (tombstones.MIN_AGE + 2 * tombstones.INTERVAL) / (ROUNDS // 2)
 """Servers grow until they have begun to reap tombstones, so the first half must last that long."""
+JOBS_PER_SECOND = 13
+"""A rate that a busy machine holds too. The number of tombstones grows with the rate."""
 SAMPLES = 3
 """Rounds whose median is compared, since a snapshot may be under way at the end of one."""
 
@@ -46,8 +48,9 @@ def run(site, count, concurrency):
     began, done = time.monotonic(), 0
     for number in range(1, ROUNDS + 1):
         more = count * number // ROUNDS - done
+        end = time.monotonic() + max(MIN_ROUND_SECONDS, more / JOBS_PER_SECOND)
         site.run(jobs.run(more))
-        site.run(asyncio.sleep(began + number * MIN_ROUND_SECONDS - time.monotonic()))
+        site.run(asyncio.sleep(end - time.monotonic()))
         done += more
         for name, each in processes.items():
             assert each.process.poll() is None, f"{name} has stopped"
