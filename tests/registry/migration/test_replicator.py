@@ -14,6 +14,7 @@ from support.scenarios import in_world
 
 from lictor.client.http.keep_alive import Response
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.migration import archives
 from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
 from lictor.registry.model.commands.acl import ExpireTokens
@@ -439,7 +440,7 @@ async def test_a_new_root_is_trusted_before_its_key_arrives(world):
         new = f.consul.rotate()
         await asyncio.sleep(9)
         assert (f.state.ca_roots.rows.keys(), active_signer(f.state)[0].id) == ({old, new}, old)
-        assert f.consul.requests.count("snapshot") == 1
+        assert f.consul.requests.count("snapshot") == 1 + archives.RETRIES
         assert f.problems["replication"]
         f.consul.before.clear()
         await asyncio.sleep(3)
