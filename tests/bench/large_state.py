@@ -10,7 +10,7 @@ restored state, for up to ``ROUNDS`` rounds, and its shortest time at each size 
 A record costs more time in a large state than in a small one. So where the time grows somewhat too
 fast, the request's work is counted in a simulated server, and the same bound applies to that.
 The count compares half of the state with all of it, scaled to a factor of ten. A tenth would run
-other code: it fills no history, for one.
+other code. The half also gets half of the history's memory, so a request fills both or neither.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ from support.work_counts import count_visits, counted_work
 
 from bench import stalls
 from bench.stalls import ROUNDS, TOKEN, Probe, capped_cluster, leader_and_term
+from lictor.registry.config.sections import HistoryConfig
 
 TIMEOUT = 300.0
 PATTERNS = [f'Key matches "z{number}"' for number in range(20)]
@@ -175,7 +176,7 @@ def play(
         yield measure(request, cluster, client)
 
 
-def count_work(chosen: list[Request], archive: bytes) -> list[int]:
+def count_work(chosen: list[Request], archive: bytes, divisor: int) -> list[int]:
     """The lines that each request runs, and the items of the state that it visits."""
 
     async def send(cluster, request: Request) -> int:
@@ -184,7 +185,8 @@ def count_work(chosen: list[Request], archive: bytes) -> list[int]:
         return await cluster.status("s0", *sent, token=token, headers=request.headers)
 
     async def count(cluster) -> list[int]:
-        await cluster.form(1, **MANAGED)
+        history = {"history.max_bytes": HistoryConfig().max_bytes // divisor}
+        await cluster.form(1, **MANAGED, **history)
         counts = []
         for request in chosen:
             if request.restores or not counts:
@@ -227,7 +229,7 @@ def main() -> int:
             doubtful = [
                 it for it in chosen if best[it.name].needs_count and not best[it.name].work_ratio
             ]
-            counts = (count_work(doubtful, archive) for archive in (half, whole))
+            counts = count_work(doubtful, half, 2), count_work(doubtful, whole, 1)
             for request, few, many in zip(doubtful, *counts, strict=True):
                 best[request.name] = replace(
                     best[request.name], work_ratio=(many / few) ** log2(10)
