@@ -5,6 +5,7 @@ client agent and the leader, with authorization, history and the routines that a
 """
 
 import asyncio
+import gc
 import json
 import re
 from collections import Counter
@@ -146,6 +147,7 @@ def excess(small, large):
 
 
 async def compare_sizes(cluster):
+    gc.collect()  # or the first size could reuse the compiled policies of an earlier test
     await form_with_acls(cluster, 1, **SETTINGS)
     sampler = Sampler(cluster)
     await sampler.prepare()
