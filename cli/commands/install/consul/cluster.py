@@ -148,9 +148,13 @@ def answers(http: Sequence[Listen]) -> bool:
 def _has_leader(config: AgentConfig) -> bool:
     if not config.listeners.http:
         return False
-    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+    return knows_leader(HTTPClient(ConnectionSettings(address=local(config.listeners.http).text)))
+
+
+def knows_leader(agent: HTTPClient | None = None) -> bool:
+    """Whether ``agent`` answers and names a leader. By default, it is that of the environment."""
     try:
-        return bool(agent.get("/v1/status/leader", timeout=PROBE_TIMEOUT).decode(str))
+        return bool((agent or _agent()).get("/v1/status/leader", timeout=PROBE_TIMEOUT).decode(str))
     except AgentError:
         return False
 

@@ -36,7 +36,7 @@ from lictor.shell import join
 from . import cluster, move, rehearsal, way_back
 from .dropped import dropped_writes
 from .failed_start import find_state_holders
-from .inspection import consul_pid, inspect_consul, manual_swap, running_agent
+from .inspection import consul_pid, inspect_consul, manual_swap, running_agent, settled_consul_pid
 from .live import new_split, next_steps, plan_merge, plan_split, plan_unsplit
 from .record import (
     CLIENT_DROP_IN,
@@ -95,7 +95,7 @@ def _prepare(*, live: bool, accept_loss: bool, dry_run: bool, timeout: float) ->
         if split.files:
             echo(*next_steps(split))
             return None
-    if not (pid := consul_pid()):
+    if not (pid := settled_consul_pid() if live and split else consul_pid()):
         raise Failure(f"Error: {UNIT} does not run; start it, so that it can be checked")
     agent = running_agent(pid, live=live)
     consul = inspect_consul(agent, live=live, accept_loss=accept_loss)

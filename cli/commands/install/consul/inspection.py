@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import chdir, suppress
 from io import BytesIO
 from pathlib import Path
+from time import sleep
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -44,6 +45,8 @@ from .split import CONSUL, LICTOR, derived_key, is_moving
 
 MESH_BY_DEFAULT: Final = (1, 14)
 """From this version on, Consul has a mesh unless it is turned off."""
+START_PATIENCE: Final = 15
+"""Seconds for which a command waits for Consul's agent to finish starting or stopping."""
 _AS_CLIENT: Final[dict[str, object]] = {"server": False, "auto_encrypt.allow_tls": False}
 
 
@@ -57,6 +60,18 @@ def consul_pid() -> int:
     """The process ID of Consul's agent; 0 if the agent does not run."""
     unit = properties(UNIT, "Id", "MainPID")
     return int(unit["MainPID"]) if unit["Id"] == UNIT else 0
+
+
+def settled_consul_pid() -> int:
+    """Like :func:`consul_pid`, but first wait for an agent that is starting or stopping.
+
+    A unit that requires Consul starts the agent at any time, so a process may not answer yet.
+    """
+    for _ in range(START_PATIENCE):
+        if not (pid := consul_pid()) or cluster.knows_leader():
+            return pid
+        sleep(1)
+    return consul_pid()  # the caller's next request reports what is wrong
 
 
 def running_dependents(unit: str) -> tuple[str, ...]:

@@ -35,7 +35,7 @@ from lictor.registry.config import Listen
 from lictor.registry.config.legacy import put
 
 from . import cluster
-from .inspection import Running, consul_pid, lictor_key
+from .inspection import Running, consul_pid, lictor_key, settled_consul_pid
 from .move import stop_consul
 from .record import CLIENT_DROP_IN, MOVE, SPLIT, UNIT, Replaced, Split
 from .split import (
@@ -167,7 +167,8 @@ def plan_merge(split: Split) -> Iterator[Change]:
 def plan_unsplit(split: Split) -> Iterator[Change]:
     """The changes after an abort: Consul's agent runs as it did before the move."""
     raft, saved = _raft_folders(split)
-    if consul_pid() and CLIENT_DROP_IN.exists() and cluster.is_mirrored():
+    is_running, starts_as_client = bool(settled_consul_pid()), CLIENT_DROP_IN.exists()
+    if is_running and starts_as_client and cluster.is_mirrored():
         raise Failure(
             "Error: this host is back on Consul, and the migration still runs",
             "Once all hosts are back, run `lictor migrate abort`, and then this command again.",
@@ -178,7 +179,9 @@ def plan_unsplit(split: Split) -> Iterator[Change]:
         yield Run(("mv", "-T", str(saved), str(raft)))
     yield from (Remove(CLIENT_DROP_IN), systemctl("daemon-reload"))
     if split.files:
-        if consul_pid() and not cluster.is_voter(split.node):
+        # An agent that is stopped now may start as a client before the drop-in is gone.
+        may_be_client = not cluster.is_voter(split.node) if is_running else starts_as_client
+        if may_be_client:
             yield stop_consul(leaves=True)
         yield systemctl("start", "--no-block", UNIT, *split.dependents)
         yield _await_voter(split.node, UNIT, (CONSUL, split.gossip_address))  # I1

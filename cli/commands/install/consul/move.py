@@ -23,7 +23,7 @@ from lictor.process.errors import Failure
 from lictor.process.files import saving
 
 from . import cluster
-from .inspection import consul_pid, properties, running_dependents
+from .inspection import consul_pid, properties, running_dependents, settled_consul_pid
 from .raft_copy import export_consul
 from .record import ALIAS, GUARD, LINK, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
 
@@ -64,7 +64,8 @@ def stop_consul(*, leaves: bool) -> Call:
     """End Consul's agent, but not the units that require it."""
 
     def stop(timeout: float) -> None:
-        pid, deadline = consul_pid(), monotonic() + timeout
+        pid = settled_consul_pid() if leaves else consul_pid()
+        deadline = monotonic() + timeout
         if pid and leaves:
             cluster.leave()
         while pid and consul_pid() == pid:
