@@ -9,7 +9,7 @@ import asyncio
 import tomllib
 from base64 import b64encode
 from collections import Counter
-from functools import partial
+from functools import partial, reduce
 from pathlib import Path
 
 import pytest
@@ -27,10 +27,20 @@ SLACK = 0.15
 """The share of a budget that may be unused."""
 
 SAMPLES = 12
-"""Requests of each kind. The cheapest counts, since heartbeats and gossip add to some."""
+"""Requests of each kind. Each function counts with its fewest calls in any of them.
 
-PAUSE = 0.137
-"""Seconds between them, in which the followers finish a write. No multiple of a Raft tick."""
+Heartbeats, gossip and the start of a second add calls to some requests, depending on the seed.
+"""
+
+WARM_UP = 2
+"""The first requests do not count. They fill the caches, and so call other functions."""
+
+PAUSE = 0.007
+"""Seconds between them, in which the followers finish a write.
+
+A request also handles the Raft ticks that fell into the pause before it. The pause is so short that
+some have no tick of any of the three servers.
+"""
 
 FOLDER = 1000
 
@@ -46,7 +56,7 @@ async def cheapest(request):
             await request(number)
         samples.append(calls)
         await asyncio.sleep(PAUSE)
-    return min(samples, key=Counter.total)
+    return reduce(Counter.__and__, samples[WARM_UP:])
 
 
 async def count_http(cluster, agent, path, *, method, expected):
