@@ -1,4 +1,4 @@
-"""A unit that requires Consul may start its agent at any moment of a live move."""
+"""The steps of a live move wait for an agent that starts, and for an election."""
 
 import json
 import threading
@@ -6,6 +6,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from lictor.cli.commands.install import changes, system
 from lictor.cli.commands.install.consul import inspection, live, move
@@ -19,7 +20,7 @@ STARTING = ["closed", "closed", "no servers", "ready"]
 @pytest.fixture
 def consul(tmp_path, monkeypatch):
     """Consul's agent on a split host. Each pause of the command takes it to its next stage."""
-    agent = SimpleNamespace(stages=["ready"], checks=[], voters=[], has_left=False)
+    agent = SimpleNamespace(stages=["ready"], checks=[], voters=[], deleted=[], has_left=False)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
@@ -30,14 +31,22 @@ def consul(tmp_path, monkeypatch):
                 "/v1/health/state/any": agent.checks,
                 "/v1/operator/raft/configuration": {"Servers": agent.voters},
                 "/v1/agent/leave": None,
+                "/v1/acl/token/self": {"AccessorID": "a"},
             }
             self.send_response(200 if agent.stages[0] == "ready" else 500)
+            if agent.stages[0] == "electing":
+                pause(0)
             self.end_headers()
             self.wfile.write(json.dumps(answers[self.path.partition("?")[0]]).encode())
 
         def do_PUT(self):
             agent.has_left = agent.stages[0] == "ready"
             self.do_GET()
+
+        def do_DELETE(self):
+            agent.deleted.append(self.path)
+            self.send_response(200)
+            self.end_headers()
 
     def systemctl(_, verb, *__):
         if verb == "stop":
@@ -102,3 +111,16 @@ def test_a_client_that_starts_after_the_plan_leaves(consul, before):
     stop.action(5)
     assert consul.has_left
     assert consul.stages == ["stopped"]
+
+
+@pytest.mark.parametrize("plan", [live.plan_unsplit, live.plan_merge])
+@pytest.mark.parametrize("token", ["", "secret"])
+def test_a_split_ends_only_after_the_election_that_a_leaving_server_causes(consul, plan, token):
+    steps = list(plan(replace(consul.split, token=token)))
+    last_reload = max(at for at, it in enumerate(steps) if it == changes.systemctl("daemon-reload"))
+    consul.stages = ["electing", "ready"]
+    for step in steps[last_reload:]:
+        if isinstance(step, changes.Call):
+            step.action(5)
+    assert consul.stages == ["ready"]
+    assert consul.deleted == (["/v1/acl/token/a"] if token else [])

@@ -161,7 +161,7 @@ def plan_merge(split: Split) -> Iterator[Change]:
         yield from _remove_side(LICTOR, leaves=True)
         yield Remove(LICTOR.data_dir)
     yield from _remove_side(CONSUL, leaves=False)
-    yield from _forget(split)
+    yield from _forget(split, AGENT_UNIT)
 
 
 def plan_unsplit(split: Split) -> Iterator[Change]:
@@ -187,7 +187,7 @@ def plan_unsplit(split: Split) -> Iterator[Change]:
         yield _await_voter(split.node, UNIT, (CONSUL, split.gossip_address))  # I1
         yield from _remove_side(CONSUL, leaves=True)
         yield from (Remove(side.data_dir) for side in _sides(split))
-    yield from _forget(split)
+    yield from _forget(split, UNIT)
 
 
 def _await_voter(node: str, unit: str, join: tuple[Side, str] | None = None) -> Call:
@@ -202,8 +202,10 @@ def _remove_side(side: Side, *, leaves: bool) -> Iterator[Change]:
         yield Remove(UNITS / side.unit)
 
 
-def _forget(split: Split) -> Iterator[Change]:
+def _forget(split: Split, agent_unit: str) -> Iterator[Change]:
     yield systemctl("daemon-reload")
+    if split.files:  # the server that has left may have been the leader
+        yield Call("Wait for a leader", partial(cluster.await_answer, agent_unit))
     if split.token:
         yield Call("Delete the token of the two servers", lambda _: cluster.delete_token(split))
     yield Remove(MOVE)
