@@ -16,7 +16,7 @@ FORMAT_OF = {
     "98bc20ab": 11,
     "e2d1f713": 12,
     "969d81ab": 12,
-    "02a5d744": 13,
+    "be66110d": 13,
 }
 """The format version of each released commit, oldest first. A clone may have no tags."""
 
