@@ -117,7 +117,7 @@ async def a_crash(cluster):
     await cluster.start("s0", bootstrap=True)
     values = {f"k{number}": b"value %d" % number for number in range(40)}
     writing = asyncio.gather(*(cluster.writes("s0", *each) for each in values.items()))
-    await asyncio.sleep(cluster.world.rng.uniform(0.001, 0.03))
+    await asyncio.sleep(cluster.world.rng.uniform(0.001, 0.007))  # about what the writes take
     cluster.crash("s0")
     acknowledged = list(compress(values, await writing))
     await cluster.restart("s0")
