@@ -68,7 +68,6 @@ class LocalMatchesADict(RuleBasedStateMachine):
             "patience": deregister_after,
             "status": old["status"] if old else "critical",
             "since": (old["since"] if old else self.now),
-            "told": bool(old and old["told"] and not deregister_after),
         }
 
     @rule(name=st.sampled_from(IDS), new_status=st.sampled_from(["passing", "warning", "critical"]))
@@ -80,7 +79,6 @@ class LocalMatchesADict(RuleBasedStateMachine):
         self.local.renew(f"check-{name}", new_status, f"said at {self.now}", now=self.now)
         known = self.model[name]
         known["ends"] = self.now + known["ttl"]
-        known["told"] = False  # an instance that outlives its timeout is reported again
         if new_status != "critical":
             known["since"] = None
         elif known["status"] != "critical":
@@ -101,6 +99,7 @@ class LocalMatchesADict(RuleBasedStateMachine):
             for event in self.local.expire(now=self.now):
                 if isinstance(event, ServiceCriticalTimeout):
                     given_up.add(event.service_id)
+                    self.local.remove_check(event.check_id, now=self.now)  # as the agent does
         self.now = end
         expected = set()
         for name, known in self.model.items():
@@ -108,11 +107,12 @@ class LocalMatchesADict(RuleBasedStateMachine):
                 if known["status"] != "critical":
                     known["since"] = known["ends"]
                 known.update(status="critical", ends=None)
-            patient = known["patience"] and known["since"] is not None and not known["told"]
+            patient = known["patience"] and known["since"] is not None
             if patient and known["since"] + known["patience"] <= end:
                 expected.add(name)
-                known["told"] = True
         assert given_up == expected
+        for name in expected:
+            del self.model[name]
 
     @invariant()
     def statuses_agree(self):
