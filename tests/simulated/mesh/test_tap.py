@@ -21,10 +21,17 @@ ADMIN, TEAM, OTHER, WHOLE, PART = (f"aaaaaaaa-0000-0000-0000-0000000000a{n}" for
 SIDECAR = {"Connect": {"SidecarService": {}}}
 
 
+def is_in_catalog(cluster, instance):
+    """A client that has just started may need several attempts to sync."""
+    states = (server.machine.state for server in cluster.servers.values())
+    return any(("c", instance) in state.services.rows for state in states)
+
+
 async def register(cluster, name, token="", **fields):
     body = json.dumps({"Name": name, "Port": 80} | fields).encode()
     assert await cluster.status("c", "PUT", "/v1/agent/service/register", body, token=token) == 200
     await asyncio.sleep(1)
+    await eventually(lambda: is_in_catalog(cluster, fields.get("ID", name)))
 
 
 async def sidecar(cluster, instance="api", token=""):
