@@ -42,6 +42,9 @@ A request also handles the Raft ticks that fell into the pause before it. The pa
 some have no tick of any of the three servers.
 """
 
+LONG_PAUSE = 0.2
+"""One pause contains a heartbeat, which saves each follower a call in the next write."""
+
 FOLDER = 1000
 
 LATENCY = (0.0001, 0.0001)
@@ -55,7 +58,7 @@ async def cheapest(request):
         with counted_calls() as calls:
             await request(number)
         samples.append(calls)
-        await asyncio.sleep(PAUSE)
+        await asyncio.sleep(LONG_PAUSE if number == WARM_UP else PAUSE)
     return reduce(Counter.__and__, samples[WARM_UP:])
 
 
