@@ -174,6 +174,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         optional_fields={"ACLToken": ("expiration_offset",)},
     ),
     13: Additions(),
+    14: Additions(),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

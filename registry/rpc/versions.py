@@ -39,7 +39,9 @@ from .protocol import (
     plain_call,
 )
 
-FORMATS: Final = {5: 3, 6: 4, 7: 5, 8: 6, 9: 7, 10: 8, 11: 9, 12: 10, 13: 11, 14: 12, 15: 13}
+FORMATS: Final = {
+    5: 3, 6: 4, 7: 5, 8: 6, 9: 7, 10: 8, 11: 9, 12: 10, 13: 11, 14: 12, 15: 13, 16: 14,
+}  # fmt: skip
 """Each protocol version, with the format version of the commands that it carries; 2 before these.
 
 A new row is a new protocol version. One that only adds calls repeats the last format version.

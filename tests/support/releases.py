@@ -17,12 +17,13 @@ FORMAT_OF = {
     "e2d1f713": 12,
     "969d81ab": 12,
     "be66110d": 13,
+    "e252a611": 13,
 }
 """The format version of each released commit, oldest first. A clone may have no tags."""
 
 RELEASES = tuple(FORMAT_OF)
 
-SUPERSEDED = ("e856987b", "e2d1f713")
+SUPERSEDED = ("e856987b", "e2d1f713", "be66110d")
 """The commits that differ from the next one only in tests and docs."""
 
 RELEASED_FORMAT = FORMAT_OF[RELEASES[-1]]
