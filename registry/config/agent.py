@@ -382,6 +382,12 @@ class AgentConfig(Section, frozen=True):
     has_api_compatibility: bool = False
     """Whether ``api_compatibility`` was set, so that an import from Consul does not select it."""
 
+    has_default_policy: bool = False
+    """Whether ``acl.default_policy`` was set. A server with ACLs does not start without it."""
+
+    has_token_persistence: bool = False
+    """Whether ``acl.enable_token_persistence`` was set. Consul's default for it is ``false``."""
+
     services: tuple[dict[str, Any], ...] = ()
     """Service definitions, keys as in ``PUT /v1/agent/service/register``."""
 

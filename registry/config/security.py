@@ -44,7 +44,9 @@ class ACLConfig(Section, frozen=True):
     """Access control."""
 
     enabled: Annotated[bool, Key("Enforce ACLs.")] = False
-    default_policy: Annotated[str, Key("`allow` or `deny` if no rule matches.")] = "allow"
+    default_policy: Annotated[
+        str, Key("`allow` or `deny` if no rule matches.", default="required on a server with ACLs")
+    ] = "allow"
     down_policy: Annotated[
         str,
         Key("Without servers, or the primary: `allow`, `deny`, `extend-cache` or `async-cache`."),
@@ -58,7 +60,7 @@ class ACLConfig(Section, frozen=True):
     enable_token_replication: Annotated[
         bool, Key("Store the primary's global tokens here, instead of resolving them there.")
     ] = False
-    enable_token_persistence: Annotated[bool, Key("Persist tokens set by API.")] = False
+    enable_token_persistence: Annotated[bool, Key("Persist tokens set by API.")] = True
     disabled_ttl: Annotated[Duration, OBSOLETE] = 0.0
     msp_disable_bootstrap: Annotated[bool, ENTERPRISE] = False
     tokens: ACLTokens = ACLTokens()

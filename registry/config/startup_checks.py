@@ -61,6 +61,16 @@ def _problems(config: AgentConfig) -> Iterator[str]:
             f'acl.down_policy is "{config.acl.down_policy}"; use allow, deny, extend-cache or '
             "async-cache"
         )
+    if lacks_default_policy(config):
+        yield (
+            'a server with ACLs needs acl.default_policy. Set it to "deny" to refuse what no rule '
+            'grants, or to "allow" to keep everything open that no rule denies'
+        )
+
+
+def lacks_default_policy(config: AgentConfig) -> bool:
+    """Whether the agent is a server with ACLs that does not say what happens without a rule."""
+    return config.server and config.acl.enabled and not config.has_default_policy
 
 
 def _joining(config: AgentConfig) -> Iterator[str]:

@@ -71,9 +71,8 @@ tls {{
 }}
 
 acl {{
-  enabled                  = true
-  default_policy           = "deny"
-  enable_token_persistence = true
+  enabled        = true
+  default_policy = "deny"
 {replication}}}
 
 # The HTTP API answers as today's Consul does.

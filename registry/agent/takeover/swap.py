@@ -222,7 +222,8 @@ def _write_registrations(disk: Disk, target: Path, files: AgentFiles) -> None:
 
 def _write_tokens(config: AgentConfig, disk: Disk, files: AgentFiles) -> list[str]:
     """Store the tokens that Consul would load, which override the configured ones; name them."""
-    tokens = dict(files.tokens) if config.acl.enable_token_persistence else {}
+    consul_loads_them = config.has_token_persistence and config.acl.enable_token_persistence
+    tokens = dict(files.tokens) if consul_loads_them else {}
     held = read_credentials(config.data_dir, disk.read)
     if held is not None and held.enrollment is not None:
         tokens.pop("agent", None)  # it would override the one that the cluster has issued

@@ -11,7 +11,10 @@ from support.process_cluster import ProcessCluster
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 ROOT = "aaaaaaaa-0000-0000-0000-000000000001"
-ACLS = f'-hcl=acl {{ enabled = true, tokens {{ initial_management = "{ROOT}" }} }}'
+ACLS = (
+    '-hcl=acl { enabled = true default_policy = "allow" '
+    f'tokens {{ initial_management = "{ROOT}" }} }}'
+)
 
 
 def policy(access):

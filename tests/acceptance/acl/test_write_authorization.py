@@ -141,7 +141,7 @@ def test_a_secondary_warns_and_refuses_the_bootstrap(tmp_path):
     file = tmp_path / "agent.hcl"
     file.write_text(
         f'server = true data_dir = "{tmp_path}" bind_addr = "127.0.0.1" '
-        'datacenter = "dc2" acl_datacenter = "dc1"'
+        'datacenter = "dc2" acl_datacenter = "dc1" acl_default_policy = "deny"'
     )
     command = [*processes.lictor_command(), "validate", str(file)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)

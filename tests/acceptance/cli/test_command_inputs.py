@@ -387,7 +387,8 @@ def replay(exchanges, spoiled=None, by=None):
 def recorded(tmp_path_factory):
     """The directory with the files, and for each row its words and its exchanges."""
     directory = tmp_path_factory.mktemp("commands")
-    acl = f'-hcl=acl {{ enabled = true tokens {{ initial_management = "{TOKEN}" }} }}'
+    tokens = f'tokens {{ initial_management = "{TOKEN}" }}'
+    acl = f'-hcl=acl {{ enabled = true default_policy = "allow" {tokens} }}'
     arguments = [acl, f"-encrypt={KEY}", MESH]
     agent = processes.lictor(directory / "agent", name="node", arguments=arguments)
     (files := directory / "files").mkdir()

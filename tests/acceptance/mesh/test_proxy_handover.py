@@ -256,7 +256,8 @@ class Operator:
 
 @pytest.fixture
 def secured(tmp_path):
-    acl = '-hcl=acl { enabled = true tokens { initial_management = "root" } }'
+    tokens = 'tokens { initial_management = "root" }'
+    acl = f'-hcl=acl {{ enabled = true default_policy = "allow" {tokens} }}'
     agent = processes.lictor(tmp_path / "agent", arguments=[MESH, acl])
     agent.launch()
     try:

@@ -38,7 +38,7 @@ def test_called_as_consul_a_join_is_retried(lictor, started, monkeypatch):
 def test_a_named_file_is_never_skipped(lictor, started, monkeypatch, tmp_path, name):
     monkeypatch.setattr(sys, "argv", [name])
     file = tmp_path / "acl.conf"
-    file.write_text("acl { enabled = true }")
+    file.write_text('acl { enabled = true default_policy = "deny" }')
     (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}" bind_addr = "127.0.0.1"')
     assert lictor("validate", "-skip-host-checks", str(tmp_path)).code == 0
     assert lictor("validate", "-skip-host-checks", str(tmp_path), str(file)).code == 1

@@ -59,6 +59,9 @@ from ..config_builders import config, loaded
             "acl.default_policy ... foo",
         ),
         ('acl { enabled = true down_policy = "foo" }', "acl.down_policy ... foo"),
+        ("server = true acl { enabled = true }", "acl.default_policy ... deny ... allow"),
+        ('server = true acl_datacenter = "dc1"', "acl.default_policy ... deny ... allow"),
+        ('server = true acl { enabled = true default_policy = "" }', "acl.default_policy"),
         ("protocol = 9", "protocol ... 9 ... 2 to 3"),
         (
             "raft_protocol = 9",
@@ -71,6 +74,18 @@ def test_invalid_startup_settings_are_rejected(text, error):
     with pytest.raises(InvalidConfig) as caught:
         check_start(found)
     assert str(caught.value) == Mentions(error)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "acl { enabled = true }",
+        'server = true acl { enabled = true default_policy = "allow" }',
+        'server = true acl_datacenter = "dc1" acl_default_policy = "deny"',
+    ],
+)
+def test_only_a_server_with_acls_must_name_its_default_policy(text):
+    check_start(config(text))
 
 
 def test_valid_startup_settings_are_accepted():

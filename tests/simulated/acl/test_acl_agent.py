@@ -21,7 +21,7 @@ async def services(cluster):
 
 
 @agent_tokens
-@with_acls(1, **{"acl.enable_token_persistence": True})
+@with_acls(1)
 async def test_maintenance_reaches_the_catalog_and_ends_there_without_the_first_token(
     cluster, agent_token
 ):
@@ -47,7 +47,7 @@ async def test_maintenance_reaches_the_catalog_and_ends_there_without_the_first_
 
 @agent_tokens
 @pytest.mark.parametrize("restarts", [False, True])
-@with_acls(1, **{"acl.enable_token_persistence": True})
+@with_acls(1)
 async def test_updates_and_removals_do_not_depend_on_the_token_that_registered(
     cluster, agent_token, restarts
 ):

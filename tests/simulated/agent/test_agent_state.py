@@ -86,7 +86,7 @@ async def test_reloads_do_not_keep_a_ttl_alive(cluster):
     assert [each["Status"] for each in found.values()] == ["critical"] * 2
 
 
-@with_acls(1, **{"acl.enable_token_persistence": True})
+@with_acls(1)
 async def test_a_deleted_agent_token_of_an_earlier_release_yields_to_the_file(cluster, world):
     disk, token = world.host("c").disk, await cluster.create_token(NODE_IDENTITY)
     await cluster.stop("c")

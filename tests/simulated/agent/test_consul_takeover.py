@@ -185,10 +185,19 @@ async def test_the_agent_has_the_tokens_that_consul_would_load(cluster, persiste
 
 
 @simulated()
+async def test_a_token_file_that_consul_does_not_load_by_default_stays_unused(cluster):
+    host = Host(cluster)
+    host.write("acl-tokens.json", {"agent": "stale"})
+    agent = await host.start(**{"acl.enabled": True, "acl.tokens.agent": "by file"})
+    assert agent.tokens.agent == "by file"
+
+
+@simulated()
 async def test_an_enrolled_host_keeps_the_agent_token_that_it_was_issued(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form()
     Host(cluster).write("acl-tokens.json", {"agent": "by api", "default": "by api"})
-    agent = await start_enrolled(cluster, "c", await site.invite(), consul_data_dir=str(OLD))
+    consuls = {"consul_data_dir": str(OLD), "acl.enable_token_persistence": True}
+    agent = await start_enrolled(cluster, "c", await site.invite(), **consuls)
     assert (agent.node_id, agent.tokens.default) == (NODE_ID, "by api")
     assert agent.tokens.agent != "by api"
     disk = cluster.world.host("c").disk

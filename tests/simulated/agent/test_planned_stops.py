@@ -96,7 +96,7 @@ async def test_no_heartbeat_of_a_service_outlasts_a_reboot(cluster, maintenance)
     assert [name for name, it in checks.items() if it["Status"] == "passing"] == ["backup"]
 
 
-@with_acls(1, **{"acl.enable_token_persistence": True})
+@with_acls(1)
 async def test_the_agent_token_is_enough_to_withdraw_and_return(cluster):
     await set_agent_token(cluster, "node identity")
     token = await cluster.create_token(WRITES_WEB)

@@ -67,7 +67,7 @@ async def test_the_doctor_names_it_while_it_is_healthy(cluster):
     assert await findings(cluster) == []
 
 
-@with_acls(1, **{"acl.enable_token_persistence": True})
+@with_acls(1)
 async def test_a_restart_of_the_agent_is_no_failure_of_the_check(cluster):
     await set_agent_token(cluster, "node identity")
     await cluster.revoke_token(await register(cluster, WEB))

@@ -30,6 +30,7 @@ from lictor.process.terminal import echo
 from lictor.registry.config import AgentConfig, Listen, sources
 from lictor.registry.config.consul_directory import GOSSIP_LOG
 from lictor.registry.config.legacy import lookup, put
+from lictor.registry.config.startup_checks import lacks_default_policy
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.server.reconcile import SERVER_SERVICE, health_of
 from lictor.registry.snapshots.archive import Damaged
@@ -283,6 +284,13 @@ def _move_settings(agent: Running, data_dir: Path) -> dict[str, object]:
         settings["encrypt"] = agent.key
     if lookup(agent.given, "connect.enabled"):
         settings["connect.enabled"] = True
+    if lacks_default_policy(config) and lookup(agent.own, "acl.default_policy") is None:
+        settings["acl.default_policy"] = "allow"
+        echo(
+            'Warning: Consul has no acl.default_policy, so Lictor gets "allow", as Consul assumed. '
+            "A request without a token can read and write whatever no rule denies.",
+            err=True,
+        )
     if not config.retry_join:
         settings["retry_join"] = translation.known_members(_gossip_log(data_dir), config.node_name)
     if config.retry_join_wan or config.primary_datacenter != config.datacenter:
