@@ -226,15 +226,16 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
             code = found.invoke(ready)
     except BadFlag as mistake:
         echo_error(mistake.message)
+        echo(*mistake.details, err=True)
         if isinstance(found, Command) and isinstance(mistake, UnknownFlag):
             echo_block(found.flag_summary(), err=True)
             known = (one.word for one in found.flags)
             echo(*_suggestion(mistake.word, known, prefix="-"), err=True)
-        return permanent(mistake.code)
+        return permanent(found.misuse_code if isinstance(found, Command) else mistake.code)
     except UsageError as misuse:
         if misuse.message:
             echo(misuse.message, "", err=True)
-        echo_block(found.get_help(context), err=not misuse.on_stdout)
+        echo_block(found.get_help(context), err=True)
         return misuse.code
     except click.exceptions.Exit as ended:
         return ended.exit_code

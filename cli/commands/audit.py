@@ -26,7 +26,7 @@ from lictor.registry.model.audit import verify as verify_chain
 from lictor.runtime.os_text import open_error
 from lictor.runtime.text import split_encoding
 
-from .base import Group, limit_arguments
+from .base import Group
 
 AUDIT: Final = "/v1/lictor/audit"
 PAGE: Final = 1000
@@ -66,14 +66,13 @@ class Sealed(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-before", TEXT, "End before this record number.", default="")
 @flag("-limit", UINT, f"The number of records, at most {PAGE}.", default=50)
 @format_flag
-def list_(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str, **search: str) -> None:
+def list_(agent: HTTPClient, limit: int, format: str, **search: str) -> None:
     """Lists audit records, oldest first. The filters search the whole log.
 
     $ lictor audit list -limit=200
     $ lictor audit list -object=kv/app/pool -since=2026-03-01T09:00:00Z
     """
     as_json = wants_json(format)
-    limit_arguments(args, 0)
     query = {name.rstrip("_"): text for name, text in search.items() if text}
     with error_prefix("Error reading the audit log"):
         response = _search(agent, query | {"limit": str(limit)})
@@ -114,17 +113,18 @@ def _search(agent: HTTPClient, query: dict[str, str]) -> Response:
 
 @audit.command("export", http=Http.SERVER, summary="Print the audit log as JSON lines")
 @flag("-after", UINT, "Begin after this record number.", default=0)
-def export(agent: HTTPClient, args: tuple[str, ...], after: int) -> None:
+def export(agent: HTTPClient, after: int) -> None:
     """Prints the retained records, one per line, and then a line that marks the end.
 
     $ lictor audit export > audit.jsonl
     """
-    limit_arguments(args, 0)
     for line in _exported(agent, after):
         echo_data(line)
 
 
-@audit.command("verify", usage="[options] [FILE]", http=Http.SERVER, summary="Check the hash chain")
+@audit.command(
+    "verify", usage="[options] [FILE]", max_args=1, http=Http.SERVER, summary="Check the hash chain"
+)
 def verify(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Checks the cluster's audit log, or an export or audit file; - is stdin.
 
@@ -133,7 +133,6 @@ def verify(agent: HTTPClient, args: tuple[str, ...]) -> None:
 
     $ lictor audit verify /var/log/lictor/audit.jsonl
     """
-    limit_arguments(args, 1)
     try:
         found, has_end = verify_chain(_read(args[0]) if args else _exported(agent, 0))
     except BrokenChain as error:

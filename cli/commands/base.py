@@ -1,13 +1,13 @@
 """Click commands and groups with Go-style flag parsing and our own help layout.
 
-A command is a function of ``args`` (the positional arguments), one parameter for each
-:func:`~lictor.cli.console.flags.flag`, and, if it takes connection flags, ``agent``: the
-:class:`~lictor.cli.api.client.Client` they describe. Its docstring is what ``-h`` prints: what the
-command does, then an example or two.
+A command is a function with one parameter for each :func:`~lictor.cli.console.flags.flag`. If it
+takes connection flags, it also gets ``agent``: the :class:`~lictor.cli.api.client.Client` they
+describe. It refuses positional arguments unless it declares ``max_args``, and then gets them as
+``args``. Its docstring is what ``-h`` prints: what the command does, then an example or two.
 
     kv = Group("kv", help="...")
 
-    @kv.command("get", usage="[options] KEY", http=Http.SERVER, summary="Read a key")
+    @kv.command("get", usage="[options] KEY", max_args=1, http=Http.SERVER, summary="Read a key")
     @flag("-recurse", BOOL, "Read every key below KEY.")
     def get(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
         ...
@@ -16,8 +16,9 @@ command does, then an example or two.
 from __future__ import annotations
 
 import inspect
+import os
 import textwrap
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 import click
@@ -25,7 +26,7 @@ from typing_extensions import override
 
 from lictor.cli.api.settings import Http, settings_from
 from lictor.cli.console.flags import Flag, parse
-from lictor.process.errors import Failure
+from lictor.process.exit_codes import are_detailed
 
 WIDTH: Final = 80
 
@@ -45,6 +46,10 @@ class Command(click.Command):
         help: str | None = None,
         hidden: bool = False,
         interspersed: bool = False,
+        max_args: int = 0,
+        program_at: int | None = None,
+        unit_defaults: tuple[str, ...] = (),
+        misuse_code: int = 1,
     ) -> None:
         super().__init__(
             name, callback=callback, params=params, hidden=hidden, add_help_option=False
@@ -54,17 +59,36 @@ class Command(click.Command):
         self.http = http
         self.interspersed = interspersed
         """Whether flags may also follow the arguments."""
+        self.max_args = max_args
+        """The most positional arguments that the command takes."""
+        self.program_at = program_at
+        """The position of the argument that names a program, whose own flags may follow it."""
+        self.unit_defaults = unit_defaults
+        """The flags that a systemd unit puts before ``$OPTIONS``, which may override them."""
+        self.misuse_code = misuse_code
+        """The exit code for a bad command line; not 1 where that is an answer, such as "denied"."""
         self.flags = [*(one for one in self.params if isinstance(one, Flag)), *http.flags()]
         self.text = help or (callback.__doc__ if callback else "") or ""
+
+    def parse(self, args: Sequence[str]) -> tuple[dict[str, object], tuple[str, ...]]:
+        """The values of the flags, and the positional arguments. Raises BadFlag."""
+        return parse(
+            self.flags,
+            args,
+            interspersed=self.interspersed,
+            max_args=self.max_args,
+            program_at=self.program_at,
+            overridable=self.unit_defaults if _runs_in_unit() else (),
+        )
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse ``args`` into the callback's parameters. Raises BadFlag."""
-        values, words = parse(self.flags, args, interspersed=self.interspersed)
+        values, words = self.parse(args)
         own = {one.variable for one in self.flags if not one.http}
-        ctx.params = {name: value for name, value in values.items() if name in own} | {
-            "args": words
-        }
+        ctx.params = {name: value for name, value in values.items() if name in own}
+        if self.max_args:
+            ctx.params["args"] = words
         if self.http is not Http.NONE:
             from lictor.cli.api.operator_access import default_flags
             from lictor.client.http.blocking import HTTPClient
@@ -146,6 +170,8 @@ def command(
     summary: str = "",
     http: Http = Http.NONE,
     interspersed: bool = False,
+    max_args: int = 0,
+    program_at: int | None = None,
 ) -> Callable[[Callable[..., Any]], Command]:
     """Decorator for a command outside any group."""
 
@@ -159,20 +185,16 @@ def command(
             callback=function,
             params=params,
             interspersed=interspersed,
+            max_args=max_args,
+            program_at=program_at,
         )
 
     return make
 
 
-def limit_arguments(args: tuple[str, ...], limit: int) -> None:
-    """Raise Failure for more than ``limit`` arguments, which are not shown: one may be a secret."""
-    if len(args) > limit:
-        has_flag = any(word.startswith("-") and word != "-" for word in args[1:])
-        advice = "; flags go before the arguments" if has_flag else ""
-        allowed = f"at most {limit}" if limit else "none"
-        raise Failure(
-            f"Error: too many arguments: {len(args)}, but this command takes {allowed}{advice}"
-        )
+def _runs_in_unit() -> bool:
+    """Whether one of Lictor's systemd units, of any release, wrote the command line."""
+    return are_detailed() or "LICTOR_RUN_UNIT" in os.environ
 
 
 def _indent_help(text: str) -> str:

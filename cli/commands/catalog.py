@@ -14,7 +14,7 @@ from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.runtime.escaping import escape
 
-from .base import Group, limit_arguments
+from .base import Group
 from .history import timeline
 
 SHORT_ID = 8
@@ -62,13 +62,12 @@ class NodeServices(msgspec.Struct, frozen=True, rename="pascal"):
 
 @catalog.command("datacenters", http=Http.CLIENT, summary="List the known datacenters")
 @format_flag
-def datacenters(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def datacenters(agent: HTTPClient, format: str) -> None:
     """Lists the known datacenters, one per line.
 
     $ lictor catalog datacenters
     """
     as_json = wants_json(format)
-    limit_arguments(args, 0)
     with error_prefix("Error listing datacenters"):
         names = agent.get("/v1/catalog/datacenters").decode(list[str])
     if as_json:
@@ -87,7 +86,6 @@ def datacenters(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 @format_flag
 def nodes(
     agent: HTTPClient,
-    args: tuple[str, ...],
     detailed: bool,
     filter: str,
     near: str,
@@ -105,7 +103,6 @@ def nodes(
     $ lictor catalog nodes -node-meta=rack=a7
     """
     as_json = wants_json(format)
-    limit_arguments(args, 0)
     query = {
         "filter": filter or None,
         "near": near or None,
@@ -150,7 +147,6 @@ def nodes(
 @format_flag
 def services(
     agent: HTTPClient,
-    args: tuple[str, ...],
     node: str,
     node_meta: tuple[tuple[str, str], ...],
     tags: bool,
@@ -166,7 +162,6 @@ def services(
     $ lictor catalog services -node=web-1
     """
     as_json = wants_json(format)
-    limit_arguments(args, 0)
     if node:
         with error_prefix("Error listing the node's services"):
             answer = agent.get(f"/v1/catalog/node/{node}")

@@ -48,7 +48,9 @@ class Named(msgspec.Struct, frozen=True, rename="pascal"):
     name: str = ""
 
 
-@config.command("write", usage="[options] FILE", http=Http.SERVER, summary="Write an entry")
+@config.command(
+    "write", usage="[options] FILE", max_args=1, http=Http.SERVER, summary="Write an entry"
+)
 @flag("-cas", BOOL, "Write only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects; 0 for a new entry.", default=0)
 @allow_dead_ends_flag
@@ -169,7 +171,7 @@ def _label(entry: dict[str, Any]) -> str:
 @flag("-kind", TEXT, "The kind of the entry.", default="")
 @flag("-name", TEXT, "The name of the entry.", default="")
 @format_flag
-def read(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, format: str) -> None:
+def read(agent: HTTPClient, kind: str, name: str, format: str) -> None:
     """Prints a configuration entry, as JSON.
 
     $ lictor config read -kind=service-defaults -name=web
@@ -196,7 +198,7 @@ def _needs(kind: str, name: str) -> None:
 @flag("-kind", TEXT, "The kind of the entries.", default="")
 @flag("-filter", TEXT, "Only entries that match this filter expression.", default="")
 @format_flag
-def list_(agent: HTTPClient, args: tuple[str, ...], kind: str, filter: str, format: str) -> None:
+def list_(agent: HTTPClient, kind: str, filter: str, format: str) -> None:
     """Lists the names of the entries of a kind, one per line.
 
     $ lictor config list -kind=service-defaults
@@ -223,7 +225,6 @@ def list_(agent: HTTPClient, args: tuple[str, ...], kind: str, filter: str, form
 @allow_dead_ends_flag
 def delete(
     agent: HTTPClient,
-    args: tuple[str, ...],
     kind: str,
     name: str,
     filename: str,

@@ -72,7 +72,6 @@ class Self(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-since", DURATION, "Capture once, now, and do not wait for -duration.", default=0.0)
 def debug(
     agent: HTTPClient,
-    args: tuple[str, ...],
     duration: float,
     interval: float,
     capture: tuple[str, ...],
@@ -91,8 +90,6 @@ def debug(
 
     $ lictor debug -capture=metrics -capture=logs -archive=false
     """
-    if args:
-        raise Failure("Error: this command takes only flags, and no arguments")
     targets = list(dict.fromkeys(capture or ALL))
     version = _check(agent, duration, interval, targets)
     directory = Path(output or f"lictor-debug-{int(_now().timestamp())}")

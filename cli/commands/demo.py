@@ -36,7 +36,7 @@ from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.runtime.system import SystemClock
 
-from .base import command, limit_arguments
+from .base import command
 
 START_ATTEMPTS: Final = 3
 """Another process may take a free port before an agent binds it; the demo then tries others."""
@@ -48,9 +48,7 @@ START_ATTEMPTS: Final = 3
 @flag("-mesh", BOOL, "Also start sidecars and show the service mesh.", default=True)
 @flag("-plot", TEXT, "Plot the load balancing results to this PNG or SVG file.", default="")
 @flag("-agent-binary", TEXT, "Run the agents with this Consul-compatible binary.", default="")
-def demo(
-    args: tuple[str, ...], tour: bool, once: bool, mesh: bool, plot: str, agent_binary: str
-) -> None:
+def demo(tour: bool, once: bool, mesh: bool, plot: str, agent_binary: str) -> None:
     """Starts three servers, two client agents, services and sidecars, and gives a tour.
 
     The cluster keeps running after the tour. Ctrl-C stops everything.
@@ -62,7 +60,6 @@ def demo(
     $ lictor demo -tour
     $ lictor demo -tour -mesh=false
     """
-    limit_arguments(args, 0)
     if plot and not mesh:
         raise Failure("-plot needs the mesh and cannot be used with -mesh=false")
     if mesh:

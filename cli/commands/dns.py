@@ -36,6 +36,8 @@ dns = Group(
 @dns.command(
     "explain",
     usage="[options] NAME [TYPE]",
+    max_args=2,
+    misuse_code=UNKNOWN,
     http=Http.SERVER,
     summary="Explain the response to a query, and why instances are left out",
 )
@@ -53,7 +55,7 @@ def explain(agent: HTTPClient, args: tuple[str, ...], tcp: bool, bufsize: int, f
     $ lictor dns explain -bufsize=1232 web.service.consul SRV
     """
     as_json = wants_json(format)
-    if not 1 <= len(args) <= 2:
+    if not args:
         raise Failure("Error: expected the arguments NAME [TYPE]", code=UNKNOWN)
     query = {
         "name": args[0],

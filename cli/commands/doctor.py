@@ -17,7 +17,7 @@ from lictor.client.http.settings import variable
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data, echo_styled
 
-from .base import command, limit_arguments
+from .base import command
 
 DOCTOR: Final = "/v1/lictor/doctor"
 
@@ -59,7 +59,7 @@ class Diagnosis(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True
 @command("doctor", http=Http.SERVER)
 @flag("-all", BOOL, "Also list the checks that passed or were skipped.")
 @format_flag
-def doctor(agent: HTTPClient, args: tuple[str, ...], all: bool, format: str) -> int:
+def doctor(agent: HTTPClient, all: bool, format: str) -> int:
     """Checks the servers, agents, certificates, services and proxies of a datacenter.
 
     Prints what is wrong, errors first. Each finding has a stable code, its cause
@@ -79,7 +79,6 @@ def doctor(agent: HTTPClient, args: tuple[str, ...], all: bool, format: str) -> 
     $ lictor doctor -format=json
     """
     as_json = wants_json(format)
-    limit_arguments(args, 0)
     diagnosis = _diagnose(agent)
     if as_json:
         echo_data(to_json(msgspec.to_builtins(diagnosis)))

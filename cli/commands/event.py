@@ -36,7 +36,7 @@ def filter_query(node: str, service: str, tag: str) -> dict[str, str | None]:
     return {kind: pattern or None for kind, pattern in filters.items()}
 
 
-@command("event", usage="[options] [PAYLOAD]", http=Http.SERVER)
+@command("event", usage="[options] [PAYLOAD]", max_args=1, http=Http.SERVER)
 @flag("-name", TEXT, "The event's name, by which watches select it.", default="")
 @flag("-node", TEXT, "Only for nodes whose name matches this regular expression.", default="")
 @flag("-service", TEXT, "Only for nodes with a service that matches this regexp.", default="")
@@ -63,8 +63,6 @@ def event(
     if not name:
         raise UsageError("Error: -name is required")
     query = filter_query(node, service, tag)
-    if len(args) > 1:
-        raise UsageError("Error: expected at most one argument; put the payload in quotes")
     with error_prefix(phrases.AGENT_QUERY_FAILED):
         agent.get("/v1/agent/self")
     payload = args[0].encode(errors="surrogateescape") if args else b""

@@ -19,7 +19,7 @@ from lictor.process.signals import until_interrupted
 from lictor.process.terminal import echo
 from lictor.runtime.os_text import os_reason
 
-from .base import command, limit_arguments
+from .base import command
 
 AGENT_TIMEOUT: Final = 60.0
 """Seconds to wait for the agent to become reachable."""
@@ -39,7 +39,6 @@ AGENT_TIMEOUT: Final = 60.0
 )
 def example(
     agent: HTTPClient,
-    args: tuple[str, ...],
     name: str,
     id: str,
     port: int,
@@ -61,7 +60,6 @@ def example(
     $ lictor example -name=web -sidecar-port=21000 -upstream=api:9191 &
     $ lictor connect proxy -sidecar-for=web
     """
-    limit_arguments(args, 0)
     upstream_name, colon, upstream_port = upstream.partition(":")
     if upstream and (not colon or not upstream_port.isdecimal() or (register and not sidecar_port)):
         needs = " and requires -sidecar-port" if register else ""

@@ -20,7 +20,7 @@ from lictor import phrases
 from lictor.cli.api.keys import Entry
 from lictor.cli.api.sessions import session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
+from lictor.cli.console.flags import BOOL, DURATION, MANY, TEXT, flag
 from lictor.cli.console.formats import read_data
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.errors import AgentError, Refused, parsing_response
@@ -74,7 +74,7 @@ Update: TypeAlias = Report | str | AgentError
 """A report, a warning about a key, or the error that ended the watch."""
 
 
-@command("exec", usage="[options] [-|COMMAND...]", http=Http.SERVER)
+@command("exec", usage="[options] [-|COMMAND...]", max_args=MANY, http=Http.SERVER)
 @flag("-node", TEXT, "Only nodes whose name matches this regular expression.", default="")
 @flag("-service", TEXT, "Only nodes with a service that matches this regexp.", default="")
 @flag("-tag", TEXT, "Only nodes whose -service has a tag that matches this regexp.", default="")

@@ -23,7 +23,7 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import as_text, echo, echo_block, echo_data, echo_styled
 
-from .base import command, limit_arguments
+from .base import command
 
 HISTORY: Final = "/v1/lictor/history"
 ROLLBACK: Final = "/v1/lictor/rollback/kv"
@@ -96,7 +96,9 @@ _from_flag: Final = flag(
 _recurse_flag: Final = flag("-recurse", BOOL, "KEY is a prefix.")
 
 
-@command("history", usage="[options] KEY", http=Http.SERVER, summary="List a key's revisions")
+@command(
+    "history", usage="[options] KEY", max_args=1, http=Http.SERVER, summary="List a key's revisions"
+)
 @_limit_flag
 def key_history(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists who changed a key, when, and to what. The index works for -to and -from.
@@ -108,7 +110,11 @@ def key_history(agent: HTTPClient, args: tuple[str, ...], limit: int, format: st
 
 
 @command(
-    "timeline", usage="[options] [PREFIX]", http=Http.SERVER, summary="List a folder's changes"
+    "timeline",
+    usage="[options] [PREFIX]",
+    max_args=1,
+    http=Http.SERVER,
+    summary="List a folder's changes",
 )
 @_limit_flag
 def key_timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
@@ -119,7 +125,9 @@ def key_timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: s
     _print_events(agent, "folder", args, limit, as_json=wants_json(format))
 
 
-@command("deleted", usage="[options] [PREFIX]", http=Http.SERVER, summary="List deleted keys")
+@command(
+    "deleted", usage="[options] [PREFIX]", max_args=1, http=Http.SERVER, summary="List deleted keys"
+)
 @_limit_flag
 def key_deleted(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists the deleted keys below a prefix. "kv rollback -to=PreviousIndex" restores one.
@@ -129,7 +137,13 @@ def key_deleted(agent: HTTPClient, args: tuple[str, ...], limit: int, format: st
     _print_events(agent, "deleted", args, limit, as_json=wants_json(format))
 
 
-@command("diff", usage="[options] KEY", http=Http.SERVER, summary="Compare a key with its past")
+@command(
+    "diff",
+    usage="[options] KEY",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Compare a key with its past",
+)
 @_from_flag
 @_recurse_flag
 @format_flag
@@ -151,7 +165,13 @@ def key_diff(
         _print_change(change, change.restored, change.current)
 
 
-@command("rollback", usage="[options] KEY", http=Http.SERVER, summary="Restore a key's past value")
+@command(
+    "rollback",
+    usage="[options] KEY",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Restore a key's past value",
+)
 @_rollback_flags
 @_recurse_flag
 def key_rollback(
@@ -192,7 +212,13 @@ def key_rollback(
     echo(f"Success! Keys rolled back to index {plan.to}: {count}")
 
 
-@command("purge", usage="[options] KEY", http=Http.SERVER, summary="Erase a key's past values")
+@command(
+    "purge",
+    usage="[options] KEY",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Erase a key's past values",
+)
 @_recurse_flag
 def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
     """Erases every past value of a key, and within a minute from the servers' disks.
@@ -216,29 +242,25 @@ def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
 @command("history", http=Http.SERVER, summary="List an entry's revisions")
 @_entry_flags
 @_limit_flag
-def entry_history(
-    agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, limit: int, format: str
-) -> None:
+def entry_history(agent: HTTPClient, kind: str, name: str, limit: int, format: str) -> None:
     """Lists who changed a configuration entry, and when.
 
     $ lictor config history -kind=service-router -name=web
     """
     as_json = wants_json(format)
-    _print_revisions(_revisions(agent, _entry(args, kind, name), limit), as_json=as_json)
+    _print_revisions(_revisions(agent, _entry(kind, name), limit), as_json=as_json)
 
 
 @command("diff", http=Http.SERVER, summary="Compare an entry with its past")
 @_entry_flags
 @_from_flag
 @format_flag
-def entry_diff(
-    agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, format: str, from_: str
-) -> None:
+def entry_diff(agent: HTTPClient, kind: str, name: str, format: str, from_: str) -> None:
     """Prints the last change of a configuration entry, or all that changed since -from.
 
     $ lictor config diff -kind=service-router -name=web
     """
-    as_json, path = wants_json(format), _entry(args, kind, name)
+    as_json, path = wants_json(format), _entry(kind, name)
     past = _read_entry(agent, path, from_ or _before_last(agent, path))
     current = _read_entry(agent, path)
     if as_json:
@@ -253,7 +275,6 @@ def entry_diff(
 @allow_dead_ends_flag
 def entry_rollback(
     agent: HTTPClient,
-    args: tuple[str, ...],
     kind: str,
     name: str,
     to: str,
@@ -268,7 +289,7 @@ def entry_rollback(
 
     $ lictor config rollback -kind=service-intentions -name=db -to=1042
     """
-    path = _entry(args, kind, name)
+    path = _entry(kind, name)
     past, current = _read_entry(agent, path, _required(to, "-to")), _read_entry(agent, path)
     lines = diff_lines(_content(current), _content(past))
     echo_diff(lines)
@@ -305,7 +326,7 @@ def entry_rollback(
 
 @command("purge", http=Http.SERVER, summary="Erase an entry's past revisions")
 @_entry_flags
-def entry_purge(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str) -> None:
+def entry_purge(agent: HTTPClient, kind: str, name: str) -> None:
     """Erases every past revision of an entry, and within a minute from the servers' disks.
 
     The current entry stays, so replace or delete a leaked key first. Saved snapshots
@@ -313,7 +334,7 @@ def entry_purge(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str) 
 
     $ lictor config purge -kind=inline-certificate -name=shop
     """
-    path = _entry(args, kind, name)
+    path = _entry(kind, name)
     with error_prefix("Error purging"):
         count = agent.delete(f"{HISTORY}/{path}").decode(int)
     if not count:
@@ -327,6 +348,7 @@ def entry_purge(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str) 
 @command(
     "timeline",
     usage="[options] SERVICE",
+    max_args=1,
     http=Http.SERVER,
     summary="List a service's health changes",
 )
@@ -337,7 +359,6 @@ def timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) 
     $ lictor catalog timeline web
     """
     as_json = wants_json(format)
-    limit_arguments(args, 1)
     response = _revisions(agent, f"health/{_required(''.join(args), 'SERVICE')}", limit)
     with error_prefix("Error reading the history"):
         changes = response.decode(list[dict[str, int | str]])
@@ -360,15 +381,13 @@ def _required(value: str, name: str) -> str:
 
 
 def _key(args: tuple[str, ...], *, recurse: bool = False) -> str:
-    limit_arguments(args, 1)
     if not args:
         raise Failure("Error: KEY is required")
     key = args[0].removeprefix("/")
     return key if recurse else _required(key, "KEY")
 
 
-def _entry(args: tuple[str, ...], kind: str, name: str) -> str:
-    limit_arguments(args, 0)
+def _entry(kind: str, name: str) -> str:
     return f"config/{_required(kind, '-kind')}/{_required(name, '-name')}"
 
 

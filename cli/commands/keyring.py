@@ -44,7 +44,7 @@ class Keyring(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 @command("keygen")
-def keygen(args: tuple[str, ...]) -> None:
+def keygen() -> None:
     """Generates a gossip encryption key for the encrypt setting: 32 random bytes in base64.
 
     $ lictor keygen
@@ -69,7 +69,6 @@ def new_key() -> str:
 @format_flag
 def keyring(
     agent: HTTPClient,
-    args: tuple[str, ...],
     install: str,
     use: str,
     remove: str,

@@ -25,7 +25,7 @@ from lictor.runtime.escaping import escape
 from lictor.shell import command_line
 
 from . import history
-from .base import Group, limit_arguments
+from .base import Group
 
 EXPORT_BATCH: Final = 16
 """Keys that are printed at a time, so that the whole output is never in memory."""
@@ -62,7 +62,11 @@ class Exported(msgspec.Struct, frozen=True):
 
 
 @kv.command(
-    "get", usage="[options] [KEY_OR_PREFIX]", http=Http.SERVER, summary="Read a key or a prefix"
+    "get",
+    usage="[options] [KEY_OR_PREFIX]",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Read a key or a prefix",
 )
 @flag("-base64", BOOL, "Print values in base64.")
 @flag("-detailed", BOOL, "Also print indexes, flags and the lock's session.")
@@ -93,7 +97,6 @@ def get(
     With -format=json, prints the API's response.
     """
     as_json = wants_json(format)
-    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     if not key and not (keys or recurse):
         raise Failure("Error: KEY is required")
@@ -172,7 +175,9 @@ def _details(entry: Entry, *, base64: bool) -> bytes:
     return b"\n".join([*_metadata(entry), value if entry.value else value.rstrip()])
 
 
-@kv.command("put", usage="[options] KEY [DATA]", http=Http.SERVER, summary="Write a key")
+@kv.command(
+    "put", usage="[options] KEY [DATA]", max_args=2, http=Http.SERVER, summary="Write a key"
+)
 @flag("-acquire", BOOL, "Acquire the key's lock for -session while writing.")
 @flag("-base64", BOOL, "Decode DATA from base64 before writing.")
 @flag("-cas", BOOL, "Write only if the key is still at -modify-index.")
@@ -204,7 +209,6 @@ def put(
         $ lictor kv put -cas -modify-index=844 redis/maxconns 6
         $ lictor kv put -cas -modify-index=0 redis/maxconns 5
     """
-    limit_arguments(args, 2)
     if not args:
         raise Failure("Error: KEY is required")
     key = args[0]
@@ -256,7 +260,11 @@ def _decoded(data: bytes, *, failing: str) -> bytes:
 
 
 @kv.command(
-    "delete", usage="[options] KEY_OR_PREFIX", http=Http.SERVER, summary="Delete a key or a prefix"
+    "delete",
+    usage="[options] KEY_OR_PREFIX",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Delete a key or a prefix",
 )
 @flag("-cas", BOOL, "Delete only if the key is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects.")
@@ -272,7 +280,6 @@ def delete(
 
         $ lictor kv delete -recurse redis/
     """
-    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     if not key and not recurse:
         raise Failure("Error: KEY is required")
@@ -294,7 +301,13 @@ def delete(
     echo(f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}")
 
 
-@kv.command("export", usage="[options] [PREFIX]", http=Http.SERVER, summary="Export keys as JSON")
+@kv.command(
+    "export",
+    usage="[options] [PREFIX]",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Export keys as JSON",
+)
 @format_flag
 def export(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints every key under a prefix as JSON for "lictor kv import".
@@ -302,7 +315,6 @@ def export(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     $ lictor kv export vault/ > vault.json
     """
     wants_json(format)  # JSON in either format
-    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     entries = decode(_read(agent, key, {"recurse": ""}) or b"[]", list[Entry])
     if not entries:
@@ -320,7 +332,13 @@ def export(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     echo_data("]")
 
 
-@kv.command("import", usage="[options] [DATA]", http=Http.SERVER, summary="Import keys from JSON")
+@kv.command(
+    "import",
+    usage="[options] [DATA]",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Import keys from JSON",
+)
 @flag("-prefix", TEXT, "Prepend this prefix to every key.", default="")
 def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
     """Writes the keys that "lictor kv export" printed.
@@ -330,7 +348,6 @@ def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
         $ lictor kv import @vault.json
         $ lictor kv export app/ | lictor kv import -prefix=copy/ -
     """
-    limit_arguments(args, 1)
     if not args:
         raise Failure("Error: DATA is required: the JSON, @FILE, or - for stdin")
     entries = _importable(read_text(args[0]))

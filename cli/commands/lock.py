@@ -11,7 +11,7 @@ from typing import Final
 from lictor import phrases
 from lictor.cli.api.sessions import Session, session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, flag
+from lictor.cli.console.flags import BOOL, DURATION, INT, MANY, TEXT, flag
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.core.lease import TIMING
 from lictor.client.core.locks import Exclusion, Lock, Semaphore
@@ -35,7 +35,7 @@ HELD: Final = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
 LOCK_LOST: Final = "Stopping the child, because the lock was lost"
 
 
-@command("lock", usage="[options] PREFIX CHILD...", http=Http.SERVER)
+@command("lock", usage="[options] PREFIX CHILD...", max_args=MANY, program_at=1, http=Http.SERVER)
 @flag("-child-exit-code", BOOL, "Exit 2 when the child fails.")
 @flag("-monitor-retry", INT, "Failed lock checks in a row to retry, 2s apart.", default=3)
 @flag("-n", INT, "The maximum number of holders; above 1, a semaphore is used.", default=1)

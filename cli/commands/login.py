@@ -24,7 +24,6 @@ from .base import command
 @flag("-type", TEXT, "The type of the auth method.", default="")
 def login(
     agent: HTTPClient,
-    args: tuple[str, ...],
     method: str,
     bearer_token_file: str,
     token_sink_file: str,
@@ -36,8 +35,6 @@ def login(
     $ lictor login -method=ci -bearer-token-file=jwt -token-sink-file=token
     $ lictor services register -token-file=token web.hcl
     """
-    if args:
-        raise Failure("Error: this command takes only flags, and no arguments")
     for name, value in (("method", method), ("token-sink-file", token_sink_file)):
         if not value:
             raise Failure(f"Error: -{name} is required")
@@ -64,12 +61,10 @@ def login(
 
 
 @command("logout", http=Http.SERVER)
-def logout(agent: HTTPClient, args: tuple[str, ...]) -> None:
+def logout(agent: HTTPClient) -> None:
     """Destroys the request's own token, which "lictor login" must have created.
 
     $ lictor logout -token-file=token
     """
-    if args:
-        raise Failure("Error: this command takes only flags, and no arguments")
     with error_prefix("Error logging out"):
         agent.post("/v1/acl/logout")

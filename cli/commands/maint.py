@@ -40,7 +40,6 @@ class Check(msgspec.Struct, frozen=True, rename="pascal"):
 @format_flag
 def maint(
     agent: HTTPClient,
-    args: tuple[str, ...],
     enable: bool,
     disable: bool,
     reason: str,

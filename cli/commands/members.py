@@ -74,7 +74,6 @@ class Self(msgspec.Struct, frozen=True, rename="pascal"):
 @format_flag
 def members(
     agent: HTTPClient,
-    args: tuple[str, ...],
     detailed: bool,
     filter: str,
     segment: str,
@@ -136,7 +135,7 @@ def _tags(one: Member) -> str:
 
 @command("info", http=Http.CLIENT)
 @format_flag
-def info(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def info(agent: HTTPClient, format: str) -> None:
     """Prints the agent's runtime statistics: its role, gossip, and on a server Raft's indexes.
 
     $ lictor info

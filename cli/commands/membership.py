@@ -5,7 +5,7 @@ from __future__ import annotations
 from lictor import phrases
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
-from lictor.cli.console.flags import BOOL, flag
+from lictor.cli.console.flags import BOOL, MANY, flag
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, UsageError, error_prefix
@@ -14,7 +14,7 @@ from lictor.process.terminal import echo, echo_error
 from .base import command
 
 
-@command("join", usage="[options] ADDRESS...", http=Http.CLIENT)
+@command("join", usage="[options] ADDRESS...", max_args=MANY, http=Http.CLIENT)
 @flag("-wan", BOOL, "Join the servers of another datacenter instead.")
 def join(agent: HTTPClient, args: tuple[str, ...], wan: bool) -> None:
     """Joins the agent to a cluster, given the addresses of one or more members.
@@ -38,22 +38,19 @@ def join(agent: HTTPClient, args: tuple[str, ...], wan: bool) -> None:
 
 
 @command("leave", http=Http.CLIENT)
-def leave(agent: HTTPClient, args: tuple[str, ...]) -> None:
+def leave(agent: HTTPClient) -> None:
     """Gracefully leaves the cluster and stops the agent. It is marked left, not failed.
+
+    To remove another member, use force-leave.
 
     $ lictor leave
     """
-    if args:
-        raise UsageError(
-            "Error: leave takes no arguments; to remove another member, use force-leave",
-            on_stdout=True,
-        )
     with error_prefix("Error leaving"):
         agent.put("/v1/agent/leave")
     echo("Graceful leave complete")
 
 
-@command("force-leave", usage="[options] NAME", http=Http.CLIENT)
+@command("force-leave", usage="[options] NAME", max_args=1, http=Http.CLIENT)
 @flag("-prune", BOOL, "Remove the member from the member list entirely.")
 @flag("-wan", BOOL, "Look for the member in the WAN pool.")
 def force_leave(agent: HTTPClient, args: tuple[str, ...], prune: bool, wan: bool) -> None:
@@ -71,7 +68,7 @@ def force_leave(agent: HTTPClient, args: tuple[str, ...], prune: bool, wan: bool
 
 
 @command("reload", http=Http.CLIENT)
-def reload(agent: HTTPClient, args: tuple[str, ...]) -> None:
+def reload(agent: HTTPClient) -> None:
     """Reloads the agent's configuration files.
 
     If they cannot be loaded, the old configuration stays in effect. A warning

@@ -20,7 +20,7 @@ CHUNK_BYTES: Final = 64 << 10
 @command("monitor", http=Http.CLIENT)
 @flag("-log-level", TEXT, "The least severe level to show.", default="INFO")
 @flag("-log-json", BOOL, "Print one JSON object per line.")
-def monitor(agent: HTTPClient, args: tuple[str, ...], log_level: str, log_json: bool) -> None:
+def monitor(agent: HTTPClient, log_level: str, log_json: bool) -> None:
     """Streams the agent's log until interrupted.
 
     The level applies to this stream only; the agent's own log level is unchanged.

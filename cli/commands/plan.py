@@ -74,7 +74,7 @@ def _options(flags: dict[str, Any]) -> tuple[Mode, Layout]:
     return Mode(prune or prune_all, prune_all, take_over), Layout(**given)
 
 
-@command("plan", usage="[options] DIR, or FILE", http=Http.SERVER)
+@command("plan", usage="[options] DIR, or FILE", max_args=1, http=Http.SERVER)
 @_common_flags
 @flag("-out", TEXT, "Save the plan in this file, for apply -plan.", default="")
 @flag("-hide-values", BOOL, "Print no diffs of keys and config entries.")
@@ -128,7 +128,7 @@ def plan(
     return EXIT_DRIFT if found.changes else 0
 
 
-@command("apply", usage="[options] DIR, or FILE", http=Http.SERVER)
+@command("apply", usage="[options] DIR, or FILE", max_args=1, http=Http.SERVER)
 @_common_flags
 @flag("-plan", TEXT, "Apply this saved plan, with the flags that it was made with.", default="")
 @allow_dead_ends_flag

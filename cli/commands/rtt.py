@@ -51,7 +51,7 @@ class Area(msgspec.Struct, frozen=True, rename="pascal"):
     coordinates: list[NodeCoordinate]
 
 
-@command("rtt", usage="[options] NODE1 [NODE2]", http=Http.CLIENT)
+@command("rtt", usage="[options] NODE1 [NODE2]", max_args=2, http=Http.CLIENT)
 @flag("-wan", BOOL, "The nodes are servers of any datacenter, named NODE.DATACENTER.")
 @format_flag
 def rtt(agent: HTTPClient, args: tuple[str, ...], wan: bool, format: str) -> None:

@@ -11,7 +11,7 @@ from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.console.columns import columns
-from lictor.cli.console.flags import INT, PAIR, TEXT, flag
+from lictor.cli.console.flags import INT, MANY, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
@@ -37,7 +37,11 @@ services = Group(
 
 
 @services.command(
-    "register", usage="[options] [FILE...]", http=Http.CLIENT, summary="Register services"
+    "register",
+    usage="[options] [FILE...]",
+    max_args=MANY,
+    http=Http.CLIENT,
+    summary="Register services",
 )
 @flag("-name", TEXT, "The service's name.", default="")
 @flag("-id", TEXT, "The ID of this instance; by default the name.", default="")
@@ -123,7 +127,11 @@ def _host_and_port(text: str) -> dict[str, Any]:
 
 
 @services.command(
-    "deregister", usage="[options] [FILE...]", http=Http.CLIENT, summary="Deregister services"
+    "deregister",
+    usage="[options] [FILE...]",
+    max_args=MANY,
+    http=Http.CLIENT,
+    summary="Deregister services",
 )
 @flag("-id", TEXT, "The ID of the instance to deregister.", default="")
 def deregister(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
@@ -146,7 +154,7 @@ def deregister(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
 
 @services.command("exported-services", http=Http.SERVER, summary="List the exported services")
 @format_flag
-def exported_services(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def exported_services(agent: HTTPClient, format: str) -> None:
     """Lists the services in the exported-services entry.
 
     No peer receives them, because cluster peering is not built.

@@ -8,7 +8,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.client.http.blocking import HTTPClient
 
-from .base import Group, limit_arguments
+from .base import Group
 
 sync = Group(
     "sync",
@@ -52,7 +52,7 @@ sync = Group(
 @flag("-dry-run", BOOL, "Print what would be written and removed, and exit.")
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
 @flag("-log-json", BOOL, "Log in JSON.")
-def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+def docker(agent: HTTPClient, **flags: Any) -> None:
     """Register the containers of a Docker engine with the local agent, until interrupted.
 
     With -mesh, a container with the label lictor.mesh gets a sidecar, and joins the mesh. The
@@ -68,7 +68,6 @@ def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
     Further labels are lictor.port, lictor.tags, lictor.meta.KEY and lictor.check. The sync follows
     $DOCKER_HOST, and needs the extra docker.
     """
-    limit_arguments(args, 0)
     from lictor.sync.docker.main import run_docker_sync
 
     if flags["critical_after"] is None:
@@ -131,7 +130,7 @@ def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
 @flag("-dry-run", BOOL, "Print what would be written and removed, and exit.")
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
 @flag("-log-json", BOOL, "Log in JSON.")
-def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+def kubernetes(agent: HTTPClient, **flags: Any) -> None:
     """Sync services between a Kubernetes cluster and the catalog, until interrupted.
 
     Services and their endpoints become catalog instances, and catalog services become
@@ -140,7 +139,6 @@ def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
 
     $ lictor sync kubernetes -kubeconfig=cluster.yaml -deny-k8s-namespace=kube-system
     """
-    limit_arguments(args, 0)
     from lictor.sync.main import run_kubernetes_sync
 
     flags["critical_after"] = flags["critical_after"] or 0.0
@@ -159,7 +157,7 @@ def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
 @flag("-listen", TEXT, "The address of /ready and /metrics, such as :8080.", default="")
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
 @flag("-log-json", BOOL, "Log in JSON.")
-def pods(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+def pods(agent: HTTPClient, **flags: Any) -> None:
     """Tell the sidecars on a Kubernetes node about the pods and Services of the mesh.
 
     The Helm chart runs it beside each node's agent. It only reads from Kubernetes, and needs the
@@ -167,7 +165,6 @@ def pods(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
 
     $ lictor sync pods -node=worker-1
     """
-    limit_arguments(args, 0)
     from lictor.sync.pods.main import run_pod_sync
 
     run_pod_sync(agent.settings, **flags)

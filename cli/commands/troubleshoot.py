@@ -15,7 +15,7 @@ from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 
-from .base import Group, limit_arguments
+from .base import Group
 
 DEFAULT_PORTS: Final = "8600,8500,8501,8502,8503,8301,8302,8300"
 CONNECT_TIMEOUT: Final = 3.0
@@ -43,14 +43,13 @@ admin_flag = flag(
 @troubleshoot.command("ports", summary="Show which TCP ports of a host are open")
 @flag("-host", TEXT, "The host.", default="127.0.0.1")
 @flag("-ports", TEXT, "The ports, separated by commas; by default an agent's.", default="")
-def check_ports(args: tuple[str, ...], host: str, ports: str) -> int:
+def check_ports(host: str, ports: str) -> int:
     """Connects to TCP ports of a host. UDP, which gossip and DNS also use, is not tested.
 
     The exit code is 1 if a port of -ports is closed or, without that flag, if all are.
 
     $ lictor troubleshoot ports -host=10.0.0.1 -ports=8300,8301
     """
-    limit_arguments(args, 0)
     words = [word.strip() for word in (ports or DEFAULT_PORTS).split(",")]
     for word in words:
         if not (word.isascii() and word.isdigit() and len(word) < 6 and 0 < int(word) < 65536):
@@ -74,12 +73,11 @@ def _connect(host: str, port: int) -> str:
 
 @troubleshoot.command("upstreams", summary="List the upstreams of an Envoy sidecar")
 @admin_flag
-def upstreams(args: tuple[str, ...], envoy_admin_endpoint: str) -> None:
+def upstreams(envoy_admin_endpoint: str) -> None:
     """Lists the upstream identifiers and addresses that troubleshoot proxy takes.
 
     $ lictor troubleshoot upstreams -envoy-admin-endpoint=127.0.0.1:19000
     """
-    limit_arguments(args, 0)
     found = EnvoyAdmin(envoy_admin_endpoint).upstreams()
     explicit = list(dict.fromkeys(each.envoy_id for each in found if each.envoy_id))
     transparent = [each for each in found if not each.envoy_id]
@@ -96,9 +94,7 @@ def upstreams(args: tuple[str, ...], envoy_admin_endpoint: str) -> None:
 @admin_flag
 @flag("-upstream-envoy-id", TEXT, "The identifier of an explicit upstream.", default="")
 @flag("-upstream-ip", TEXT, "The address of a transparent upstream.", default="")
-def proxy(
-    args: tuple[str, ...], envoy_admin_endpoint: str, upstream_envoy_id: str, upstream_ip: str
-) -> int:
+def proxy(envoy_admin_endpoint: str, upstream_envoy_id: str, upstream_ip: str) -> int:
     """Checks an Envoy's certificates, and the listener, clusters and endpoints of an upstream.
 
     The exit code is 1 if a check fails. Intentions are enforced by the other
@@ -106,7 +102,6 @@ def proxy(
 
     $ lictor troubleshoot proxy -upstream-envoy-id=db
     """
-    limit_arguments(args, 0)
     if bool(upstream_envoy_id) == bool(upstream_ip):
         raise Failure("Error: select one upstream, by -upstream-envoy-id or by -upstream-ip")
     admin = EnvoyAdmin(envoy_admin_endpoint)

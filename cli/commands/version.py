@@ -21,7 +21,7 @@ PROTOCOL_MAX = 3
 
 @command("version")
 @format_flag
-def version(args: tuple[str, ...], format: str) -> None:
+def version(format: str) -> None:
     """Prints the version of this program and of the gossip protocol it speaks.
 
     In JSON, Version is the Consul version that an agent reports, because programs

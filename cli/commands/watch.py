@@ -10,7 +10,7 @@ from typing import Any, Final
 from lictor import phrases
 from lictor.cli.api.change_stream import follow_changes
 from lictor.cli.api.settings import Http
-from lictor.cli.console.flags import BOOL, TEXT, flag
+from lictor.cli.console.flags import BOOL, MANY, TEXT, flag
 from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, UsageError, error_prefix
@@ -31,7 +31,7 @@ DELTA_TYPES: Final = {"keyprefix": ("prefix", "kv"), "service": ("service", "ser
 TYPES: Final = tuple(kind for kind in PLANS if kind not in ELSEWHERE)
 
 
-@command("watch", usage="[options] [CHILD...]", http=Http.SERVER)
+@command("watch", usage="[options] [CHILD...]", max_args=MANY, program_at=0, http=Http.SERVER)
 @flag("-type", TEXT, f"What to watch: {', '.join(TYPES)}.", default="")
 @flag("-key", TEXT, "The key, for -type=key.", default="")
 @flag("-prefix", TEXT, "The prefix, for -type=keyprefix.", default="")

@@ -1,16 +1,18 @@
 """Go-style flag parsing on top of click's parameters.
 
 ``-name value``, ``-name=value`` and ``--name`` are equivalent; a boolean takes a value only after
-``=``; parsing stops at the first non-flag argument or at ``--``. The last occurrence wins, unless
-the flag is repeatable.
+``=``; parsing stops at the first non-flag argument or at ``--``. Unlike in Go, nothing that
+was typed is dropped: a repeated single flag, a stray argument and a flag after the arguments are
+errors.
 """
 
 from __future__ import annotations
 
 import keyword
 import re
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, Generic, TypeVar
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import click
 
@@ -20,6 +22,9 @@ from lictor.runtime.os_text import parse_bool
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
+
+MANY: Final = sys.maxsize
+"""As ``max_args``: any number of arguments."""
 
 _DIGITS = re.compile(
     r"[+-]?(0[xX](_?[0-9a-fA-F])+|0[oO]?(_?[0-7])*|0[bB](_?[01])+|[1-9](_?[0-9])*)"
@@ -156,37 +161,137 @@ def flag(
     return attach
 
 
-def parse(
-    flags: Iterable[Flag], arguments: Sequence[str], *, interspersed: bool = False
-) -> tuple[dict[str, object], tuple[str, ...]]:
-    """Split ``arguments`` into flag values, by parameter name, and positional arguments.
+class GivenFlag(NamedTuple):
+    """One occurrence of a flag on a command line."""
 
-    With ``interspersed``, only ``--`` ends the flags.
+    flag: Flag
+    text: str
+    words: tuple[str, ...]
+    """The one or two words as they were typed."""
+
+
+class CommandLine(NamedTuple):
+    """A command line, split into flags and positional arguments."""
+
+    flags: list[GivenFlag]
+    args: tuple[str, ...]
+    has_separator: bool
+    """Whether ``--`` ended the flags."""
+
+
+def split(
+    flags: Iterable[Flag], arguments: Sequence[str], *, interspersed: bool = False
+) -> CommandLine:
+    """Find the flags in ``arguments``. With ``interspersed``, only ``--`` ends them.
 
     Raises:
-        BadFlag: an unknown flag, a missing value, or one of the wrong type.
+        BadFlag: an unknown flag, or a missing value.
     """
     known = {one.word: one for one in flags}
-    single = {one.variable: one.fallback for one in known.values() if not one.multiple}
-    many: dict[str, list[object]] = {one.variable: [] for one in known.values() if one.multiple}
     rest = list(arguments)
+    given: list[GivenFlag] = []
     words: list[str] = []
     while rest and (interspersed or not words):
+        start = len(arguments) - len(rest)
         argument = rest.pop(0)
         if argument == "--":
-            break
+            return CommandLine(given, (*words, *rest), has_separator=True)
         if argument == "-" or not argument.startswith("-"):
             words.append(argument)
             continue
         one, text = _flag_and_text(known, argument, rest)
+        given.append(GivenFlag(one, text, tuple(arguments[start : len(arguments) - len(rest)])))
+    return CommandLine(given, (*words, *rest), has_separator=False)
+
+
+def parse(
+    flags: Collection[Flag],
+    arguments: Sequence[str],
+    *,
+    interspersed: bool = False,
+    max_args: int = MANY,
+    program_at: int | None = None,
+    overridable: Collection[str] = (),
+) -> tuple[dict[str, object], tuple[str, ...]]:
+    """Parse ``arguments`` into flag values, by parameter name, and positional arguments.
+
+    Args:
+        flags: The command's flags.
+        arguments: The words after the command's name.
+        interspersed: Flags may also follow the arguments.
+        max_args: The most positional arguments that the command takes.
+        program_at: The position of an argument that names a program. The words after it belong
+            to that program, also those that look like a flag of this command.
+        overridable: The names of single flags whose first occurrence is only a default.
+
+    Raises:
+        BadFlag: a flag is unknown, repeated or misplaced, a value is missing or of the wrong type,
+            or there are too many arguments.
+    """
+    line = split(flags, arguments, interspersed=interspersed)
+    _refuse_repeats(line.flags, overridable)
+    if line.args and not max_args:
+        raise BadFlag(_stray_argument(line))
+    if not line.has_separator:
+        own_args = line.args if program_at is None else line.args[: program_at + 1]
+        _refuse_late_flags(flags, own_args)
+    if len(line.args) > max_args:  # they are not shown: one may be a secret
+        raise BadFlag(
+            f"Error: too many arguments: {len(line.args)}, but this command takes at most"
+            f" {max_args}; put a value with spaces in quotes"
+        )
+    return values_of(flags, line.flags), line.args
+
+
+def values_of(flags: Collection[Flag], given: Iterable[GivenFlag]) -> dict[str, object]:
+    """The value of each flag, by parameter name. Of a single flag, the last occurrence counts.
+
+    Raises:
+        BadFlag: a value has the wrong type.
+    """
+    single = {one.variable: one.fallback for one in flags if not one.multiple}
+    many: dict[str, list[object]] = {one.variable: [] for one in flags if one.multiple}
+    for one, text, _ in given:
         if one.multiple:
             many[one.variable].append(one.read(text))
         else:
             single[one.variable] = one.read(text)
-    return single | {name: tuple(values) for name, values in many.items()}, (*words, *rest)
+    return single | {name: tuple(values) for name, values in many.items()}
 
 
-def _flag_and_text(known: dict[str, Flag], argument: str, rest: list[str]) -> tuple[Flag, str]:
+def _refuse_repeats(given: Iterable[GivenFlag], overridable: Collection[str]) -> None:
+    names = [one.word for one, _, _ in given if not one.multiple]
+    for name in names:
+        if names.count(name) > (2 if name in overridable else 1):
+            raise BadFlag(f"Error: -{name} is repeated, but takes one value")
+
+
+def _stray_argument(line: CommandLine) -> str:
+    """The error of a command without arguments. The word is not shown: it may be a secret."""
+    message = "Error: this command takes no arguments"
+    if not line.flags or line.has_separator:
+        return message
+    last = line.flags[-1].flag
+    advice = (
+        f"a boolean takes a value only after =, as in -{last.word}=false"
+        if last.switch
+        else "put a value with spaces in quotes"
+    )
+    return f"{message}, but got one after -{last.word}; {advice}"
+
+
+def _refuse_late_flags(flags: Iterable[Flag], args: Iterable[str]) -> None:
+    """Other words with a dash, such as a negative number, are ordinary arguments."""
+    spellings = {"--", *(dashes + one.word for one in flags for dashes in ("-", "--"))}
+    for argument in args:
+        if (name := argument.partition("=")[0]) in spellings:
+            raise BadFlag(
+                f"Error: {name} follows an argument, but flags go before the arguments",
+                "If it is meant as an argument, put -- before the first argument.",
+            )
+
+
+def _flag_and_text(known: Mapping[str, Flag], argument: str, rest: list[str]) -> tuple[Flag, str]:
     """The flag that ``argument`` names and its value, which may be popped from ``rest``."""
     word, equals, text = argument.removeprefix("-").removeprefix("-").partition("=")
     if not word or word.startswith("-"):

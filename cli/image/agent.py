@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lictor.cli.commands.agent.flags import PATHS, flags
-from lictor.cli.console.flags import parse
+from lictor.cli.console.flags import split, values_of
 from lictor.process.errors import BadFlag, Failure
 from lictor.registry.config import InvalidConfig, sources
 from lictor.registry.config.consul_directory import (
@@ -70,7 +70,7 @@ def _plan(
         words = ["-server", "-bootstrap-expect=1", "-bind=127.0.0.1", "-client=0.0.0.0"]
         words.append(f"-data-dir={folders.home}")
     is_as_given = names_program and not folders.replaces_consul
-    values: dict[str, Any] = parse(flags(), words or ())[0]
+    values: dict[str, Any] = values_of(flags(), split(flags(), words or ()).flags)
     paths = [Path(path) for path in values[PATHS]]
     named = {path.resolve() for path in paths}
     names_folder = folders.config.resolve() in named
@@ -114,7 +114,15 @@ def _plan(
     if not (values["dev"] or takeover):
         refuse_consul_server_data(str(data), SystemDisk())  # before any owner changes
     whole = [*first, *(words or ()), *(f"-config-file={path}" for path in last), *takeover]
-    return Agent(whole, None if values["dev"] else data)
+    return Agent(_without_overridden(whole), None if values["dev"] else data)
+
+
+def _without_overridden(words: Sequence[str]) -> list[str]:
+    """Keep the last occurrence of each single flag, since the agent refuses a repeated one."""
+    line = split(flags(), words)
+    last = {given.flag.word: given for given in line.flags}
+    kept = [given for given in line.flags if given.flag.multiple or last[given.flag.word] is given]
+    return [*(word for given in kept for word in given.words), *line.args]
 
 
 def _is_server(flag: bool | None, *layers: Mapping[str, Any]) -> bool:

@@ -100,7 +100,7 @@ def _words(given: dict[str, Any]) -> Object:
 @flag("-type", TEXT, "The type of the auth method: jwt or kubernetes.", default="")
 @_config_flags
 @print_flags
-def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Creates an auth method.
 
     $ lictor acl auth-method create -type=jwt -name=ci -config=@jwt.json -max-token-ttl=1h
@@ -126,7 +126,7 @@ def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 @group.command("read", http=Http.SERVER, summary="Show an auth method")
 @flag("-name", TEXT, "The auth method's name.", default="")
 @print_flags
-def read(agent: HTTPClient, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, name: str, meta: bool, format: str) -> None:
     """Prints an auth method with its configuration.
 
     $ lictor acl auth-method read -name=ci
@@ -143,7 +143,7 @@ def _read(agent: HTTPClient, name: str) -> Response:
 
 @group.command("list", http=Http.SERVER, summary="List all auth methods")
 @print_flags
-def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, meta: bool, format: str) -> None:
     """Lists all auth methods, without their configuration.
 
     $ lictor acl auth-method list
@@ -160,7 +160,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> 
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @_config_flags
 @print_flags
-def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Updates an auth method. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl auth-method update -name=ci -max-token-ttl=30m
@@ -185,7 +185,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 
 @group.command("delete", http=Http.SERVER, summary="Delete an auth method")
 @flag("-name", TEXT, "The auth method's name.", default="")
-def delete(agent: HTTPClient, args: tuple[str, ...], name: str) -> None:
+def delete(agent: HTTPClient, name: str) -> None:
     """Deletes an auth method, its binding rules, and every token it created.
 
     $ lictor acl auth-method delete -name=ci

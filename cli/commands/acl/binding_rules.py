@@ -45,7 +45,7 @@ BIND_VARS: Final = "A variable of the templated policy, as name=value. May be re
 @flag("-selector", TEXT, "An expression that the login's identity must match.", default="")
 @flag("-description", TEXT, "A description of the rule.", default="")
 @print_flags
-def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     r"""Creates a binding rule.
 
     For Kubernetes, select the namespace and the name. Whoever may create or annotate
@@ -78,7 +78,7 @@ def _words(given: dict[str, Any]) -> Object:
 @group.command("read", http=Http.SERVER, summary="Show a binding rule")
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
 @print_flags
-def read(agent: HTTPClient, args: tuple[str, ...], id: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, id: str, meta: bool, format: str) -> None:
     """Prints a binding rule.
 
     $ lictor acl binding-rule read -id=4f3b
@@ -97,7 +97,7 @@ def _read(agent: HTTPClient, identity: str) -> Response:
 @group.command("list", http=Http.SERVER, summary="List all binding rules")
 @flag("-method", TEXT, "List only the rules of this auth method.", default="")
 @print_flags
-def list_(agent: HTTPClient, args: tuple[str, ...], method: str, meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, method: str, meta: bool, format: str) -> None:
     """Lists all binding rules.
 
     $ lictor acl binding-rule list -method=ci
@@ -116,7 +116,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], method: str, meta: bool, for
 @flag("-description", TEXT, "A description of the rule.", default="")
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @print_flags
-def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Updates a binding rule. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl binding-rule update -id=4f3b -bind-name=deployer
@@ -140,7 +140,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 
 @group.command("delete", http=Http.SERVER, summary="Delete a binding rule")
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
-def delete(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
+def delete(agent: HTTPClient, id: str) -> None:
     """Deletes a binding rule. Existing tokens keep what it granted.
 
     $ lictor acl binding-rule delete -id=4f3b

@@ -19,6 +19,7 @@ from .output import Object
 @acl.command(
     "explain",
     usage="[options] ACCESS RESOURCE [NAME]",
+    max_args=3,
     http=Http.SERVER,
     summary="Explain why a token allows or denies an access",
 )

@@ -56,7 +56,7 @@ def _rules(text: str) -> str:
 @flag("-rules", TEXT, "The rules: their text, @path for a file, or - for stdin.", default="")
 @flag("-valid-datacenter", VALUE, "Limit it to this datacenter. May be repeated.", multiple=True)
 @print_flags
-def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Creates a policy.
 
     $ lictor acl policy create -name=web-read -rules='service "web" { policy = "read" }'
@@ -79,9 +79,7 @@ def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
 @flag("-name", TEXT, "The policy's name.", default="")
 @print_flags
-def read(
-    agent: HTTPClient, args: tuple[str, ...], id: str, name: str, meta: bool, format: str
-) -> None:
+def read(agent: HTTPClient, id: str, name: str, meta: bool, format: str) -> None:
     """Prints a policy with its rules.
 
     $ lictor acl policy read -name=web-read
@@ -96,7 +94,7 @@ def read(
 
 @group.command("list", http=Http.SERVER, summary="List all policies")
 @print_flags
-def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, meta: bool, format: str) -> None:
     """Lists all policies, without their rules.
 
     $ lictor acl policy list
@@ -114,7 +112,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> 
 @flag("-valid-datacenter", VALUE, "Limit it to this datacenter. May be repeated.", multiple=True)
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @print_flags
-def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Updates a policy. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl policy update -name=deploy -rules=@deploy.hcl
@@ -141,7 +139,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 @group.command("delete", http=Http.SERVER, summary="Delete a policy")
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
 @flag("-name", TEXT, "The policy's name.", default="")
-def delete(agent: HTTPClient, args: tuple[str, ...], id: str, name: str) -> None:
+def delete(agent: HTTPClient, id: str, name: str) -> None:
     """Deletes a policy. Linked tokens and roles lose it.
 
     $ lictor acl policy delete -name=web-read

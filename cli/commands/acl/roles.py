@@ -45,7 +45,7 @@ group: Final = Group(
 @flag("-description", TEXT, "What the role is for.", default="")
 @grant_flags
 @print_flags
-def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Creates a role. It needs at least one policy or identity.
 
     $ lictor acl role create -name=deployer -policy-name=deploy -service-identity=web
@@ -77,9 +77,7 @@ def _granted(agent: HTTPClient, given: dict[str, Any]) -> Object:
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
 @flag("-name", TEXT, "The role's name.", default="")
 @print_flags
-def read(
-    agent: HTTPClient, args: tuple[str, ...], id: str, name: str, meta: bool, format: str
-) -> None:
+def read(agent: HTTPClient, id: str, name: str, meta: bool, format: str) -> None:
     """Prints a role.
 
     $ lictor acl role read -name=deployer
@@ -101,7 +99,7 @@ def _read(agent: HTTPClient, identity: str) -> Response:
 
 @group.command("list", http=Http.SERVER, summary="List all roles")
 @print_flags
-def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, meta: bool, format: str) -> None:
     """Lists all roles.
 
     $ lictor acl role list
@@ -119,7 +117,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> 
 @templated_update_flags
 @grant_flags
 @print_flags
-def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Updates a role. Policies and identities are added to its own unless -no-merge is set.
 
     $ lictor acl role update -id=7a2f -policy-name=kv-write
@@ -145,7 +143,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 @group.command("delete", http=Http.SERVER, summary="Delete a role")
 @flag("-id", TEXT, "The ID, or an unambiguous start of it.", default="")
 @flag("-name", TEXT, "The role's name.", default="")
-def delete(agent: HTTPClient, args: tuple[str, ...], id: str, name: str) -> None:
+def delete(agent: HTTPClient, id: str, name: str) -> None:
     """Deletes a role. Linked tokens lose it.
 
     $ lictor acl role delete -name=deployer

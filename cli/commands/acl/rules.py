@@ -21,6 +21,7 @@ from .output import Object
 @acl.command(
     "translate-rules",
     usage="[options] TRANSLATE",
+    max_args=1,
     http=Http.SERVER,
     summary="Convert legacy rules to the current syntax",
 )
@@ -44,8 +45,6 @@ def translate_rules(
         raise Failure("Error: -token-accessor and -token-secret exclude each other")
     if not args:
         raise Failure("Error: TRANSLATE is required: the rules, @FILE, or - for stdin")
-    if len(args) > 1:
-        raise Failure(f"Error: expected one argument, but got {len(args)}; put the rules in quotes")
     text = read_text(args[0], failing="Error reading the input")
     if token_accessor or token_secret:
         try:

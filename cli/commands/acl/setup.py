@@ -7,7 +7,6 @@ from typing import Final
 
 from lictor import phrases
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import limit_arguments
 from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
@@ -32,6 +31,7 @@ AGENT_TOKENS: Final = {
 @acl.command(
     "bootstrap",
     usage="[options] [FILE]",
+    max_args=1,
     http=Http.SERVER,
     summary="Create the initial management token",
 )
@@ -46,7 +46,6 @@ def bootstrap(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     $ lictor acl bootstrap management.token
     """
     wants_json(format)  # before the token is created: it is shown only once
-    limit_arguments(args, 1)
     secret = read_text_file(args[0], failing="Error reading the secret").strip() if args else ""
     if args and not secret:
         raise Failure("Error: FILE is empty; leave it out to get a generated secret")
@@ -58,6 +57,7 @@ def bootstrap(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 @acl.command(
     "set-agent-token",
     usage="[options] TYPE TOKEN",
+    max_args=2,
     http=Http.CLIENT,
     summary="Set one of the agent's tokens",
 )
@@ -74,8 +74,6 @@ def set_agent_token(agent: HTTPClient, args: tuple[str, ...]) -> None:
         raise Failure("Error: TYPE and TOKEN are required")
     if len(args) == 1:
         raise Failure("Error: TOKEN is required after the type")
-    if len(args) > 2:
-        raise Failure(f"Error: expected the two arguments TYPE TOKEN, but got {len(args)}")
     kind, token = args
     if kind not in AGENT_TOKENS:
         raise Failure("Error: TYPE is not one of the agent's token types, which -h lists")

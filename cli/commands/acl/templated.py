@@ -36,7 +36,7 @@ group: Final = Group(
 
 @group.command("list", http=Http.SERVER, summary="List all templated policies")
 @format_flag
-def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def list_(agent: HTTPClient, format: str) -> None:
     """Lists the names of all templated policies.
 
     $ lictor acl templated-policy list
@@ -50,7 +50,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 @flag("-name", TEXT, "The name of the templated policy.", default="")
 @flag("-meta", BOOL, "Also show the schema of its variables and its rules.")
 @format_flag
-def read(agent: HTTPClient, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, name: str, meta: bool, format: str) -> None:
     """Prints a templated policy.
 
     $ lictor acl templated-policy read -name=builtin/service
@@ -69,7 +69,6 @@ def read(agent: HTTPClient, args: tuple[str, ...], name: str, meta: bool, format
 @format_flag
 def preview(
     agent: HTTPClient,
-    args: tuple[str, ...],
     name: str,
     file: str,
     var: tuple[str, ...],

@@ -70,7 +70,7 @@ KIND_FLAGS: Final = {
 @role_flags
 @grant_flags
 @print_flags
-def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Creates a token. It needs at least one policy, role or identity.
 
     $ lictor acl token create -description="web's sidecars" -service-identity=web
@@ -105,7 +105,6 @@ def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
 @print_flags
 def read(
     agent: HTTPClient,
-    args: tuple[str, ...],
     id: str,
     accessor_id: str,
     self: bool,
@@ -135,7 +134,7 @@ def read(
 
 @group.command("list", http=Http.SERVER, summary="List all tokens")
 @print_flags
-def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, meta: bool, format: str) -> None:
     """Lists all tokens. Only -format=json has their secrets, and only for acl:write.
 
     Through a link named consul, the text has them too.
@@ -167,7 +166,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> 
 @role_flags
 @grant_flags
 @print_flags
-def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     """Updates a token. The -append flags add grants, and remove none.
 
     An update that names no grant keeps them all, unless it has -no-merge.
@@ -222,7 +221,7 @@ def _merged_kinds(given: dict[str, Any]) -> set[str]:
 @flag("-accessor-id", TEXT, "An alias of -id.", default="")
 @flag("-description", TEXT, "A description of the clone; by default the original's.", default="")
 @print_flags
-def clone(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: str) -> None:
+def clone(agent: HTTPClient, meta: bool, format: str, **given: str) -> None:
     """Creates a token with the same policies, roles and identities as another.
 
     $ lictor acl token clone -id=986193 -description="second CI"
@@ -240,7 +239,7 @@ def clone(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **g
 @group.command("delete", http=Http.SERVER, summary="Delete a token")
 @flag("-id", TEXT, "The accessor ID, or a unique prefix of it.", default="")
 @flag("-accessor-id", TEXT, "An alias of -id.", default="")
-def delete(agent: HTTPClient, args: tuple[str, ...], id: str, accessor_id: str) -> None:
+def delete(agent: HTTPClient, id: str, accessor_id: str) -> None:
     """Deletes a token. Requests that still use it are rejected.
 
     $ lictor acl token delete -id=986193

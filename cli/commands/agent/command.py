@@ -15,7 +15,7 @@ from lictor.process.terminal import echo
 from .flags import PATHS, flags, settings
 
 
-def _run(args: tuple[str, ...], **values: Any) -> int:
+def _run(**values: Any) -> int:
     """Runs an agent until it is stopped.
 
     Configuration is merged from files, then -hcl fragments, then the other flags;
@@ -43,10 +43,6 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
 
         from .consul_rules import require_known_formats, with_join_rules
 
-    if args:
-        raise Failure(
-            f'==> The agent takes flags and no arguments, but got "{args[0]}"', code=permanent()
-        )
     if values["dev"] and values["enroll_file"]:
         raise Failure(
             "==> -dev is a cluster of its own, and cannot take -enroll-file", code=permanent()

@@ -31,18 +31,18 @@ systemd = Group(
 
 
 @systemd.command("reload", summary="Reload the agent's configuration, and wait for the result")
-def reload(args: tuple[str, ...]) -> None:
+def reload() -> None:
     """Reloads the agent's configuration, and fails if the agent refuses it.
 
     $ lictor systemd reload
     """
-    if not _send(_socket_path(args), Request.RELOAD, timeout=RELOAD_TIMEOUT):
+    if not _send(_socket_path(), Request.RELOAD, timeout=RELOAD_TIMEOUT):
         raise Failure("Error: no agent has the control socket. If its unit is new, restart it.")
 
 
 @systemd.command("prepare-stop", summary="Notify the agent of a restart or a shutdown")
 @flag("-unit", TEXT, "The agent's unit. Without it, only a shutdown is reported.", default="")
-def prepare_stop(args: tuple[str, ...], unit: str) -> None:
+def prepare_stop(unit: str) -> None:
     """Notifies the agent if systemd is restarting it or shutting the host down.
 
     Before a restart, the agent asks the servers to keep its services in discovery.
@@ -50,7 +50,7 @@ def prepare_stop(args: tuple[str, ...], unit: str) -> None:
 
     $ lictor systemd prepare-stop -unit=lictor.service
     """
-    path = _socket_path(args)
+    path = _socket_path()
     if request := planned_stop(_list_jobs(), unit):
         _send(path, request, timeout=STOP_TIMEOUT)
 
@@ -73,9 +73,7 @@ def _list_jobs() -> str:
     return done.stdout
 
 
-def _socket_path(args: tuple[str, ...]) -> str:
-    if args:
-        raise Failure("Error: this command takes no arguments")
+def _socket_path() -> str:
     if not (path := os.environ.get(SOCKET_VARIABLE)):
         raise Failure(f"Error: {SOCKET_VARIABLE} is not set. Outside a unit, use systemctl.")
     return path

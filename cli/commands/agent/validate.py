@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from lictor.cli.commands.base import command
-from lictor.cli.console.flags import BOOL, TEXT, flag
+from lictor.cli.console.flags import BOOL, MANY, TEXT, flag
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 
 
-@command("validate", usage="[options] FILE_OR_DIRECTORY...")
+@command("validate", usage="[options] FILE_OR_DIRECTORY...", max_args=MANY)
 @flag("-config-format", TEXT, "Parse every file as this format: hcl or json.", default="")
 @flag("-quiet", BOOL, "Print only errors.")
 @flag("-skip-host-checks", BOOL, "Do not open the certificates and other files that it names.")

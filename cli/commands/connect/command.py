@@ -74,7 +74,7 @@ ca = Group(
 
 @ca.command("get-config", http=Http.SERVER, summary="Print the CA configuration")
 @format_flag
-def get_config(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def get_config(agent: HTTPClient, format: str) -> None:
     """Prints the certificate authority's configuration, as JSON.
 
     $ lictor connect ca get-config > ca.json
@@ -102,7 +102,6 @@ class _ConfigurationFile(msgspec.Struct):
 @flag("-force-without-cross-signing", BOOL, "Rotate even if the old root cannot cross-sign.")
 def set_config(
     agent: HTTPClient,
-    args: tuple[str, ...],
     config_file: str,
     force_without_cross_signing: bool,
 ) -> None:
@@ -136,7 +135,6 @@ def set_config(
 @flag("-host", TEXT, "Route only requests for this host. May be repeated.", multiple=True)
 def expose(
     agent: HTTPClient,
-    args: tuple[str, ...],
     ingress_gateway: str,
     service: str,
     port: int,

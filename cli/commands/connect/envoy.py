@@ -15,7 +15,7 @@ from typing import Any, Final
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
-from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
+from lictor.cli.console.flags import BOOL, DURATION, INT, MANY, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.program_name import is_called_as_consul
 from lictor.client.errors import Refused
@@ -359,6 +359,7 @@ def _registered_gateway(agent: HTTPClient, kind: str, name: str) -> str:
 envoy: Final = Command(
     "envoy",
     usage="[options] [-- ENVOY ARGUMENTS]",
+    max_args=MANY,
     summary="Run Envoy as a sidecar or gateway",
     http=Http.SERVER,
     callback=_run,

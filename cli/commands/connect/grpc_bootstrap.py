@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import Command, limit_arguments
+from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import BOOL, TEXT, Flag
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
@@ -35,7 +35,7 @@ POLL_INTERVAL: Final = 2.0
 FORBIDDEN: Final = 403
 
 
-def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
+def _run(agent: HTTPClient, **values: Any) -> None:
     """Prints the bootstrap with which a gRPC client can dial xds:///SERVICE.
 
     The client then balances and fails over by itself, in plaintext, among the
@@ -50,7 +50,6 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 
     $ lictor connect grpc-bootstrap -service web -cert-dir certs -out xds.json -watch
     """
-    limit_arguments(args, 0)
     service = values["service"]
     directory = Path(values["cert_dir"]).absolute() if values["cert_dir"] else None
     if directory and not service:

@@ -7,7 +7,7 @@ import subprocess
 from typing import Final
 
 from lictor.cli.commands.base import command
-from lictor.cli.console.flags import TEXT, flag
+from lictor.cli.console.flags import MANY, TEXT, flag
 from lictor.cli.console.formats import read_text_file
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo, echo_data
@@ -18,7 +18,12 @@ ASK_CLUSTER: Final = (
 TIMEOUT: Final = 30.0
 
 
-@command("inject", usage="[options] FILE...", summary="Add sidecars to Kubernetes manifests")
+@command(
+    "inject",
+    usage="[options] FILE...",
+    max_args=MANY,
+    summary="Add sidecars to Kubernetes manifests",
+)
 @flag(
     "-image",
     TEXT,

@@ -20,7 +20,7 @@ from lictor.process.exit_codes import permanent
 from lictor.process.terminal import echo
 
 from .proxy import (
-    check_arguments,
+    check_log_level,
     handover_flags,
     log_flags,
     plan_for,
@@ -29,7 +29,7 @@ from .proxy import (
 )
 
 
-def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
+def _run(agent: HTTPClient, **values: Any) -> int:
     """Runs the sidecars of all services of an agent in one process group.
 
     It follows the sidecar registrations as they come, change and go. Each service
@@ -42,7 +42,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
 
     $ lictor connect node-proxy -filter '"envoy" not in Tags'
     """
-    check_arguments(args, values)
+    check_log_level(values)
     require_linux("The node proxy")
     if values["agent_connections"] < MIN_CONNECTIONS:
         raise Failure(

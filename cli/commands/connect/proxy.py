@@ -58,7 +58,7 @@ def _upstream(text: str) -> UpstreamSpec:
 UPSTREAM: Final = Kind("value", _upstream)
 
 
-def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
+def _run(agent: HTTPClient, **values: Any) -> int:
     """Runs a mesh proxy, which provides mutual TLS and enforces intentions.
 
     As a sidecar, it takes its configuration from its service registration and
@@ -75,7 +75,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
 
     $ lictor connect proxy -service frontend -service-addr 127.0.0.1:8080 -listen :8443
     """
-    check_arguments(args, values)
+    check_log_level(values)
     require_linux("The built-in proxy")
     echo("==> Lictor Connect proxy starting...")
     wait_for_registration(agent, values)
@@ -84,10 +84,8 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
 
 
 @permanent_failures()
-def check_arguments(args: tuple[str, ...], values: Mapping[str, Any]) -> None:
-    """Raise Failure for an argument or an unknown log level."""
-    if args:
-        raise Failure("==> This command takes only flags, and no arguments")
+def check_log_level(values: Mapping[str, Any]) -> None:
+    """Raise Failure for an unknown log level."""
     if values["log_level"].upper() not in LEVELS:
         names = ", ".join(LEVELS)
         message = f'-log-level is "{values["log_level"]}"; use one of {names}'
@@ -311,6 +309,7 @@ proxy: Final = Command(
     summary="Run a sidecar proxy",
     http=Http.SERVER,
     callback=_run,
+    unit_defaults=("sidecar-for", "start-timeout"),
     params=[
         Flag("-sidecar-for", TEXT, "Run as the sidecar of this local service ID.", default=""),
         Flag("-proxy-id", TEXT, "The ID of the proxy's registration with the agent.", default=""),

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, NotFound
@@ -27,6 +27,7 @@ COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")
 @command(
     "proxy-status",
     usage="[options] [PROXY ID]",
+    max_args=1,
     http=Http.CLIENT,
     summary="Show what each Envoy or node proxy accepted or rejected",
 )
@@ -44,7 +45,6 @@ def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     $ lictor connect proxy-status
     $ lictor connect proxy-status web-sidecar-proxy
     """
-    limit_arguments(args, 1)
     as_json = wants_json(format)
     with error_prefix("Error reading the xDS streams"):
         response = agent.get("/v1/lictor/xds")

@@ -60,7 +60,7 @@ ADDRESS: Final = Kind("string", lambda value: ip_address(_unscoped(value)))
 NETWORK: Final = Kind("value", lambda value: ip_network(_unscoped(value), strict=False))
 
 
-def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
+def _run(agent: HTTPClient, **values: Any) -> int:
     """Redirects all TCP traffic of a network namespace through its transparent proxy.
 
     It needs Linux, iptables and CAP_NET_ADMIN. Without -netns it changes the
@@ -70,8 +70,6 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     $ lictor connect redirect-traffic -proxy-uid 1234 -proxy-id web-sidecar-proxy
     $ lictor connect redirect-traffic -proxy-uid 1234 -proxy-inbound-port 20000
     """
-    if args:
-        raise Failure("Error: this command takes only flags, and no arguments")
     if not values["proxy_uid"]:
         raise Failure(
             "Error: give the proxy's user with -proxy-uid, so that its own traffic is not "

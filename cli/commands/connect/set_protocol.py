@@ -21,6 +21,7 @@ PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
 @command(
     "set-protocol",
     usage="[options] SERVICE PROTOCOL",
+    max_args=2,
     http=Http.SERVER,
     summary="Declare the protocol of a service",
 )

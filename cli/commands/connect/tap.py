@@ -13,7 +13,7 @@ import msgspec
 
 from lictor.cli.api.protocols import echo_advice, protocols_around
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import decode
@@ -49,7 +49,9 @@ COLORS: Final = {"failed": "red", "denied": "yellow"}
 HEADER: Final = ("Time (UTC)", "Source", "Instance", "Status", "Duration", "Request")
 
 
-@command("tap", usage="[options] SERVICE", http=Http.SERVER, summary="Show live requests")
+@command(
+    "tap", usage="[options] SERVICE", max_args=1, http=Http.SERVER, summary="Show live requests"
+)
 @flag("-outgoing", BOOL, "Show the requests that SERVICE makes.")
 @flag("-source", TEXT, "Only requests from this service.")
 @flag("-destination", TEXT, "At a gateway or with -outgoing, only requests to this service.")
@@ -87,7 +89,6 @@ def tap(
     $ lictor connect tap -source=web -status=5xx api
     $ lictor connect tap -outgoing -outcome=failed web
     """
-    limit_arguments(args, 1)
     if not args or not args[0]:
         raise Failure("Error: give the name of the service to tap")
     if count == 0 or (duration is not None and duration <= 0):

@@ -12,7 +12,7 @@ import msgspec
 
 from lictor.cli.api.protocols import Traffic, echo_advice, protocols_around
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -60,7 +60,13 @@ SORT_KEYS: Final = {
 """The sort keys of ``top``, worst first."""
 
 
-@command("edges", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show who calls whom")
+@command(
+    "edges",
+    usage="[options] [SERVICE]",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Show who calls whom",
+)
 @format_flag
 def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Shows the traffic of the last minute for each pair of services, or for those of SERVICE.
@@ -81,6 +87,7 @@ def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 @command(
     "stat",
     usage="[options] [SERVICE]",
+    max_args=1,
     http=Http.SERVER,
     summary="Show traffic by service",
     interspersed=True,
@@ -125,6 +132,7 @@ def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None
 @command(
     "top",
     usage="[options] [SERVICE]",
+    max_args=1,
     http=Http.SERVER,
     summary="Watch traffic live",
     interspersed=True,
@@ -201,7 +209,6 @@ def _read(agent: HTTPClient, args: tuple[str, ...], *, index: str = "") -> tuple
 def _get(
     agent: HTTPClient, path: str, shape: type[T], args: tuple[str, ...], *, index: str = ""
 ) -> tuple[T, str]:
-    limit_arguments(args, 1)
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
         try:
@@ -222,7 +229,6 @@ def _get(
 
 
 def _read_paths(agent: HTTPClient, args: tuple[str, ...], sort: str = "") -> PathTraffic:
-    limit_arguments(args, 1)
     if not args or not args[0]:
         raise Failure("Error: -by=path needs the name of a service")
     with error_prefix("Error reading traffic"):

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 @command(
     "adopt",
     usage="[options] [DIR]",
+    max_args=1,
     http=Http.CLIENT,
     summary="Let a cluster from lictor init manage its hosts",
     interspersed=True,
@@ -41,7 +42,6 @@ def adopt(agent: HTTPClient, args: tuple[str, ...], lost_ca_key: bool, timeout: 
     """
     from lictor.cli.commands.init import adoption, discovery  # they load OpenSSL
 
-    limit_arguments(args, 1)
     if timeout <= 0:
         raise Failure("Error: -timeout must be positive")
     if not args and not lost_ca_key:

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag, text_named
 from lictor.cli.console.formats import format_flag, read_text, wants_json
@@ -52,7 +52,6 @@ _DURATION: Final = text_named("duration")
 @format_flag
 def invite(
     agent: HTTPClient,
-    args: tuple[str, ...],
     address: list[str],
     service: list[str],
     format: str,
@@ -71,7 +70,6 @@ def invite(
     $ lictor install -enroll-file=invitation
     $ lictor agent -enroll-file=invitation -data-dir=/var/lib/lictor
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     body = msgspec.to_builtins(
         InvitationRequest(addresses=tuple(address), services=tuple(service), **fields)
@@ -98,14 +96,13 @@ def _whom(invitation: InvitationInfo) -> str:
 
 @command("invitations", http=Http.SERVER, summary="List the invitations")
 @format_flag
-def list_invitations(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def list_invitations(agent: HTTPClient, format: str) -> None:
     """Lists the invitations, without their secrets.
 
     Each stays in the list for a week after it has expired.
 
     $ lictor host invitations
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     with error_prefix("Error listing the invitations"):
         answer = agent.get(INVITATIONS)
@@ -137,7 +134,9 @@ def _state(invitation: InvitationInfo) -> str:
     return "full" if invitation.hosts >= invitation.max_hosts else "open"
 
 
-@command("withdraw", usage="[options] ID", http=Http.CLIENT, summary="Withdraw an invitation")
+@command(
+    "withdraw", usage="[options] ID", max_args=1, http=Http.CLIENT, summary="Withdraw an invitation"
+)
 @format_flag
 def withdraw(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Withdraws an invitation, so that no further host can use it.
@@ -148,7 +147,6 @@ def withdraw(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     $ lictor host withdraw 5f1c0e7a9b3d2c48
     $ lictor host withdraw @invitation
     """
-    limit_arguments(args, 1)
     as_json = wants_json(format)
     id_ = _id_in(read_text(args[0]).strip() if args else "")
     with error_prefix("Error withdrawing the invitation"):

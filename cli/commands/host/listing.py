@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, NotFound
@@ -29,7 +29,7 @@ _PEM: Final = re.compile(
 
 @command("list", http=Http.SERVER, summary="List the hosts of all datacenters")
 @format_flag
-def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def list_hosts(agent: HTTPClient, format: str) -> None:
     """Lists the hosts that the cluster admits, whether they run or not.
 
     A host is absent if it has left or never joined. Its credentials are behind
@@ -38,7 +38,6 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
     $ lictor host list
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     with error_prefix("Error listing the hosts"):
         generation = agent.get(AGENT_CA).decode(AgentCA).generation
@@ -97,14 +96,13 @@ def _row(host: HostInfo, generation: int) -> tuple[str, ...]:
 
 @command("ca", http=Http.SERVER, summary="Print the agent CA's certificates")
 @format_flag
-def show_ca(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def show_ca(agent: HTTPClient, format: str) -> None:
     """Prints the roots of the agent CA as PEM, for HTTPS clients of the agents.
 
     The JSON form adds their expiry, and any rotation in progress.
 
     $ lictor host ca > new-ca.pem
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     with error_prefix("Error reading the agent CA"):
         answer = agent.get(AGENT_CA)

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.commands.operator import mesh_root
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -43,7 +43,13 @@ If the host or its disk may be in other hands:
 """
 
 
-@command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
+@command(
+    "remove",
+    http=Http.CLIENT,
+    usage="[options] NAME",
+    max_args=1,
+    summary="Remove a host, and refuse it",
+)
 @flag("-datacenter", TEXT, "The host's datacenter; by default the agent's.", default="")
 @flag("-force", BOOL, "Remove a server even if its datacenter does not answer.")
 @flag("-rotate-mesh-root", BOOL, "Then rotate the mesh root, and close all open mesh connections.")
@@ -65,7 +71,6 @@ def remove(
     $ lictor host remove web-1
     $ lictor host remove -rotate-mesh-root web-2
     """
-    limit_arguments(args, 1)
     as_json = wants_json(format)
     if not args or not args[0]:
         raise Failure("Error: give the name of a host that `lictor host list` shows")

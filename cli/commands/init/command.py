@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.commands.keyring import new_key
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
 from lictor.process.errors import Failure, UsageError
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 HOST = text_named("name=address")
 
 
-@command("init", usage="DIR [options]", interspersed=True)
+@command("init", usage="DIR [options]", max_args=1, interspersed=True)
 @flag("-server", HOST, "A server, and its IP address or host name. May be repeated.", multiple=True)
 @flag(
     "-client",
@@ -107,7 +107,6 @@ def init(
 
     if not args or not args[0]:
         raise UsageError("Error: the directory is missing")
-    limit_arguments(args, 1)
     if finish and (server or client or datacenter or remove or renew):
         raise Failure("Error: -finish takes no hosts and no -renew; run it once the agents run")
     if (recreate_tokens or rotate_management_token or token_file) and not finish:

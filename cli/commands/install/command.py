@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
 from lictor.process.errors import Failure
 
@@ -34,7 +34,6 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
 @flag("-dry-run", BOOL, "Check the host and print the changes, but make none.")
 @flag("-timeout", DURATION, "How long to wait for the started agent to be ready.", default=120.0)
 def install(
-    args: tuple[str, ...],
     new_cluster: bool,
     restore: str | None,
     enroll_file: str | None,
@@ -74,7 +73,6 @@ def install(
 
     Without flags, it uses the configuration that is in /etc/lictor.
     """
-    limit_arguments(args, 0)
     if "" in {enroll_file, config_dir}:
         raise Failure("Error: -enroll-file and -config-dir need a path")
     if restore is not None and not (restore and new_cluster):

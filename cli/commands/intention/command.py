@@ -22,7 +22,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.columns import columns
 from lictor.cli.console.documents import as_struct, parse_json
-from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
+from lictor.cli.console.flags import BOOL, MANY, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.errors import AgentError, parsing_response
 from lictor.client.http.blocking import HTTPClient
@@ -85,7 +85,11 @@ intention.add_command(suggest)
 
 
 @intention.command(
-    "create", usage="[options] SRC DST", http=Http.SERVER, summary="Create an intention"
+    "create",
+    usage="[options] SRC DST",
+    max_args=MANY,
+    http=Http.SERVER,
+    summary="Create an intention",
 )
 @flag("-allow", BOOL, "Allow the connection. This is the default.")
 @flag("-deny", BOOL, "Deny the connection.")
@@ -179,7 +183,11 @@ def _look_up(agent: HTTPClient, source: str, destination: str) -> Intention:
 
 
 @intention.command(
-    "get", usage="[options] SRC DST, or ID", http=Http.SERVER, summary="Show an intention"
+    "get",
+    usage="[options] SRC DST, or ID",
+    max_args=2,
+    http=Http.SERVER,
+    summary="Show an intention",
 )
 @format_flag
 def get(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
@@ -230,6 +238,8 @@ def _weekday_form(instant: str) -> str:
 @intention.command(
     "check",
     usage="[options] SRC DST",
+    max_args=2,
+    misuse_code=NONE_FOUND,
     http=Http.SERVER,
     summary="Check whether a connection is allowed",
 )
@@ -257,6 +267,8 @@ def check(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
 @intention.command(
     "explain",
     usage="[options] SRC DST",
+    max_args=2,
+    misuse_code=NONE_FOUND,
     http=Http.SERVER,
     summary="Explain why a connection or request is allowed or denied",
 )
@@ -323,7 +335,11 @@ def explain(
 
 
 @intention.command(
-    "match", usage="[options] NAME", http=Http.SERVER, summary="List a service's intentions"
+    "match",
+    usage="[options] NAME",
+    max_args=1,
+    http=Http.SERVER,
+    summary="List a service's intentions",
 )
 @flag("-destination", BOOL, "Intentions that have NAME as destination. This is the default.")
 @flag("-source", BOOL, "Intentions that have NAME as source.")
@@ -356,7 +372,7 @@ def match(
 
 @intention.command("list", http=Http.SERVER, summary="List all intentions")
 @format_flag
-def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def list_(agent: HTTPClient, format: str) -> None:
     """Lists all intentions, highest precedence first. Exits 2 if there are none.
 
     $ lictor intention list
@@ -379,7 +395,11 @@ def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
 
 @intention.command(
-    "delete", usage="[options] SRC DST, or ID", http=Http.SERVER, summary="Delete an intention"
+    "delete",
+    usage="[options] SRC DST, or ID",
+    max_args=2,
+    http=Http.SERVER,
+    summary="Delete an intention",
 )
 def delete(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Deletes the intention between two services, or the one with an ID.

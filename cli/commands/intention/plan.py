@@ -26,6 +26,7 @@ BREAKS: Final = 2
 @command(
     "plan",
     usage="[options] FILE",
+    max_args=1,
     http=Http.SERVER,
     summary="Preview which traffic draft intentions would break or allow",
 )

@@ -41,7 +41,7 @@ class Suggestion(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-since", TEXT, "Only flows seen within this time, such as 24h; at least 30s.", default="")
 @flag("-force", BOOL, "Deny all other calls even if some calls may be missing.")
 @format_flag
-def suggest(agent: HTTPClient, args: tuple[str, ...], since: str, force: bool, format: str) -> int:
+def suggest(agent: HTTPClient, since: str, force: bool, format: str) -> int:
     """Prints entries that allow the calls that were seen or declared, and deny all others.
 
     It writes nothing. The entries keep the intentions that exist, except an allow

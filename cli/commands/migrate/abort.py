@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Unpack
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
@@ -24,7 +24,6 @@ from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeo
 @timeout_flag
 def abort(
     agent: HTTPClient,
-    args: tuple[str, ...],
     force: bool,
     abandon: bool,
     consul_only: bool,
@@ -38,7 +37,6 @@ def abort(
 
     $ lictor migrate abort
     """
-    limit_arguments(args, 0)
     if consul_only:
         if abandon or not consul["consul_addr"]:
             raise Failure("Error: -consul-only needs -consul-addr, and excludes -abandon")

@@ -6,7 +6,7 @@ from typing import Unpack
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
-from lictor.cli.console.flags import TEXT, flag
+from lictor.cli.console.flags import MANY, TEXT, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
@@ -18,6 +18,7 @@ from .client import ConsulFlags, MigrationClient, access_of, consul_flags
     "accept",
     http=Http.SERVER,
     usage="[options] HOST...",
+    max_args=MANY,
     summary="Accept that a host or an instance does not come back",
 )
 @consul_flags

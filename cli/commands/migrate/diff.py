@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 @flag("-consul-data-dir", TEXT, "The data directory of the host's Consul agent.")
 @flag("-data-dir", TEXT, "The data directory of the host's Lictor agent.")
 @format_flag
-def diff(
-    args: tuple[str, ...], consul_data_dir: str | None, data_dir: str | None, format: str
-) -> None:
+def diff(consul_data_dir: str | None, data_dir: str | None, format: str) -> None:
     """Lists what was changed through this host's agent since it replaced Consul's.
 
     Consul's agent returns with the services, checks, maintenance and tokens that
@@ -35,7 +33,6 @@ def diff(
     """
     from lictor.registry.agent.takeover.changes import changes  # loads parts of the agent
 
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     found = changes(_read("-consul-data-dir", consul_data_dir), _read("-data-dir", data_dir))
     if as_json:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Unpack
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
@@ -22,7 +22,6 @@ from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeo
 @timeout_flag
 def finish(
     agent: HTTPClient,
-    args: tuple[str, ...],
     force: bool,
     max_hold: float,
     timeout: float,
@@ -36,7 +35,6 @@ def finish(
 
     $ lictor migrate finish
     """
-    limit_arguments(args, 0)
     if not 0 < max_hold <= MAX_HOLD:
         raise Failure(f"Error: -max-hold must be above 0s and at most {MAX_HOLD:g}s")
     client = MigrationClient(agent, access_of(consul), timeout=timeout)

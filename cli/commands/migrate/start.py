@@ -8,7 +8,7 @@ from typing import Final, Unpack
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response
@@ -35,7 +35,6 @@ _RESYNC: Final = "End a halt, and replace Lictor's copies with what Consul has n
 @format_flag
 def plan(
     agent: HTTPClient,
-    args: tuple[str, ...],
     accept_loss: bool,
     resync: bool,
     format: str,
@@ -48,7 +47,6 @@ def plan(
 
     $ lictor migrate plan -consul-addr=10.0.0.1:8500 -consul-token-file=token
     """
-    limit_arguments(args, 0)
     as_json, access = wants_json(format), _required_access(consul)
     with error_prefix("Error planning the migration"):
         client = MigrationClient(agent, access, timeout=0)
@@ -71,7 +69,6 @@ def plan(
 @timeout_flag
 def start(
     agent: HTTPClient,
-    args: tuple[str, ...],
     accept_loss: bool,
     resync: bool,
     max_stale: float | None,
@@ -86,7 +83,6 @@ def start(
 
     $ lictor migrate start -consul-addr=10.0.0.1:8500 -consul-token-file=token
     """
-    limit_arguments(args, 0)
     access = _required_access(consul)
     client = MigrationClient(agent, access, timeout=timeout)
     with error_prefix("Error starting the migration"):

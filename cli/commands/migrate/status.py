@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Unpack
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
@@ -22,9 +22,7 @@ from .output import echo_clients, echo_section, echo_staleness
 @command("status", http=Http.SERVER, summary="Compare both sides, and list the hosts that are left")
 @consul_flags
 @format_flag
-def show_status(
-    agent: HTTPClient, args: tuple[str, ...], format: str, **consul: Unpack[ConsulFlags]
-) -> None:
+def show_status(agent: HTTPClient, format: str, **consul: Unpack[ConsulFlags]) -> None:
     """Shows the phase of the migration, its problems, and the hosts on each side.
 
     It compares Lictor's records with Consul's, and lists those that differ.
@@ -33,7 +31,6 @@ def show_status(
 
     $ lictor migrate status
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     client = MigrationClient(agent, access_of(consul), timeout=0)
     with error_prefix("Error reading the migration"):

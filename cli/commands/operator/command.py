@@ -88,7 +88,7 @@ usage = Group(
 
 @raft.command("list-peers", http=Http.SERVER, summary="List the servers in Raft's configuration")
 @format_flag
-def list_peers(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def list_peers(agent: HTTPClient, format: str) -> None:
     """Lists the servers in the Raft configuration, and shows which is the leader.
 
     $ lictor operator raft list-peers
@@ -140,7 +140,7 @@ def _replication_progress(agent: HTTPClient) -> dict[str, tuple[str, str]]:
 @raft.command("remove-peer", http=Http.SERVER, summary="Remove a server from Raft's configuration")
 @flag("-address", TEXT, "The address of the server: host:port.", default="")
 @flag("-id", TEXT, "The ID of the server.", default="")
-def remove_peer(agent: HTTPClient, args: tuple[str, ...], address: str, id: str) -> None:
+def remove_peer(agent: HTTPClient, address: str, id: str) -> None:
     """Removes a server from Raft's configuration.
 
     Use it for a dead server that was not removed automatically. For a healthy
@@ -163,7 +163,7 @@ def remove_peer(agent: HTTPClient, args: tuple[str, ...], address: str, id: str)
 
 @raft.command("transfer-leader", http=Http.SERVER, summary="Transfer leadership to another server")
 @flag("-id", TEXT, "The ID of the new leader; by default the most up to date server.", default="")
-def transfer_leader(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
+def transfer_leader(agent: HTTPClient, id: str) -> None:
     """Transfers Raft leadership to another server, without an outage.
 
     $ lictor operator raft transfer-leader
@@ -179,7 +179,7 @@ CONFIGURATION = "/v1/operator/autopilot/configuration"
 
 @autopilot.command("get-config", http=Http.SERVER, summary="Show the configuration")
 @format_flag
-def get_config(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def get_config(agent: HTTPClient, format: str) -> None:
     """Prints autopilot's configuration.
 
     $ lictor operator autopilot get-config
@@ -214,7 +214,7 @@ def _word(value: bool) -> str:
 @flag("-redundancy-zone-tag", VALUE, "The node metadata key that names redundancy zones.")
 @flag("-disable-upgrade-migration", BOOL, "Disable migration to newer servers.", default=...)
 @flag("-upgrade-version-tag", VALUE, "The node metadata key that holds the upgrade version.")
-def set_config(agent: HTTPClient, args: tuple[str, ...], **given: object) -> None:
+def set_config(agent: HTTPClient, **given: object) -> None:
     """Updates autopilot's configuration. Omitted settings keep their values.
 
     $ lictor operator autopilot set-config -server-stabilization-time=30s
@@ -239,7 +239,7 @@ def set_config(agent: HTTPClient, args: tuple[str, ...], **given: object) -> Non
 @autopilot.command("state", http=Http.SERVER, summary="Show the health of the servers")
 @flag("-require-healthy", BOOL, "Exit with 2 unless all servers are healthy.")
 @format_flag
-def show_state(agent: HTTPClient, args: tuple[str, ...], require_healthy: bool, format: str) -> int:
+def show_state(agent: HTTPClient, require_healthy: bool, format: str) -> int:
     """Prints autopilot's view of the servers: health, voters and failure tolerance.
 
     $ lictor operator autopilot state
@@ -303,7 +303,6 @@ class Usages(msgspec.Struct, frozen=True, rename="pascal"):
 @format_flag
 def count_instances(
     agent: HTTPClient,
-    args: tuple[str, ...],
     billable: bool,
     connect: bool,
     all_datacenters: bool,
@@ -347,7 +346,7 @@ def count_instances(
 
 @operator.command("quota", http=Http.SERVER, summary="Show what fills the state")
 @format_flag
-def quota(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def quota(agent: HTTPClient, format: str) -> None:
     """Shows the size of the state, its quota, and what fills it.
 
     The token needs operator:read. Key prefixes, services, nodes and auth
@@ -388,7 +387,7 @@ class Top(msgspec.Struct, frozen=True, rename="pascal"):
 @operator.command("top", http=Http.SERVER, summary="List the costliest callers")
 @flag("-rows", DECIMAL, "How many rows to show.", default=20)
 @format_flag
-def top(agent: HTTPClient, args: tuple[str, ...], rows: int, format: str) -> None:
+def top(agent: HTTPClient, rows: int, format: str) -> None:
     """Lists the callers that have cost most in the last 30 to 60 seconds.
 
     It covers every server and the agent that is asked. A caller is a token's

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import Group, limit_arguments
+from lictor.cli.commands.base import Group
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.flags import BOOL, TEXT, flag
@@ -47,7 +47,7 @@ federation = Group(
 
 @federation.command("status", http=Http.SERVER, summary="Show the status of replication")
 @format_flag
-def show_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
+def show_status(agent: HTTPClient, format: str) -> int:
     """Prints the state of each stream that the datacenter replicates.
 
     Exits 0 in the primary and if every stream is replicating, 2 if one is not,
@@ -55,7 +55,6 @@ def show_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
 
     $ lictor operator federation status -datacenter=dc2
     """
-    limit_arguments(args, 0)
     as_json = wants_json(format)
     with error_prefix("Error reading the status of federation"):
         answer = agent.get(FEDERATION)
@@ -115,7 +114,6 @@ class Plan(msgspec.Struct, frozen=True, rename="pascal"):
 @format_flag
 def join(
     agent: HTTPClient,
-    args: tuple[str, ...],
     dry_run: bool,
     yes: bool,
     digest: str,
@@ -133,7 +131,6 @@ def join(
     $ lictor operator federation join -dry-run -primary-token-file=dc1.token
     $ lictor operator federation join -keep=primary -keep-local=intention/web/db
     """
-    limit_arguments(args, 0)
     as_json, body = wants_json(format), _body(**choices)
     with error_prefix("Error comparing the datacenters"):
         answer = agent.request("POST", f"{FEDERATION}/plan", body=body, timeout=JOIN_TIMEOUT)

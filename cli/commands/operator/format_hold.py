@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response
@@ -35,6 +35,7 @@ QUOTA: Final = "/v1/lictor/quota"
 @command(
     "format",
     usage="[options] [hold | release]",
+    max_args=1,
     http=Http.SERVER,
     summary="Hold the data format, so that an upgrade can be undone",
     interspersed=True,
@@ -57,7 +58,6 @@ def cluster_format(
     $ lictor operator format hold
     $ lictor operator format release
     """
-    limit_arguments(args, 1)
     as_json = wants_json(format)
     if args not in {(), ("hold",), ("release",)}:
         raise Failure('Error: the argument must be "hold" or "release"')

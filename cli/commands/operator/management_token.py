@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.client.errors import NotFound, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
@@ -61,9 +61,7 @@ class _Users(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-env-file", TEXT, "A shell file that sets the token, such as operator.env.", default="")
 @flag("-force", BOOL, "Delete the old token although agents use it.")
 @flag("-timeout", DURATION, "How long to wait for a leader.", default=60.0)
-def management_token(
-    agent: HTTPClient, args: tuple[str, ...], env_file: str, force: bool, timeout: float
-) -> None:
+def management_token(agent: HTTPClient, env_file: str, force: bool, timeout: float) -> None:
     """Replaces the management token in a file, and then deletes the old token.
 
     The file is -env-file, or else -token-file, or else the operator.env of
@@ -73,7 +71,6 @@ def management_token(
     $ lictor operator rotate management-token -token-file=management.token
     $ lictor operator rotate management-token -env-file=cluster/operator.env
     """
-    limit_arguments(args, 0)
     settings = agent.settings
     try:
         file = _find_file(settings, env_file)

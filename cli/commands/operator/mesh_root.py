@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
@@ -47,9 +47,7 @@ KEPT: Final = "TCP connections and streams stay open, unless a rotation has -clo
 @flag("-close-connections", BOOL, "Then close all mesh connections, to end a removed host's too.")
 @flag("-force", BOOL, "Retire the old root although hosts are down, and at the timeout.")
 @flag("-timeout", DURATION, "How long to wait for new leaves.", default=TIMEOUT)
-def mesh_root(
-    agent: HTTPClient, args: tuple[str, ...], close_connections: bool, force: bool, timeout: float
-) -> None:
+def mesh_root(agent: HTTPClient, close_connections: bool, force: bool, timeout: float) -> None:
     """Creates a new root with the current settings, and retires the old one.
 
     It first waits until every datacenter, agent and proxy has moved to the new
@@ -59,7 +57,6 @@ def mesh_root(
 
     $ lictor operator rotate mesh-root
     """
-    limit_arguments(args, 0)
     rotate_mesh_root(agent, timeout=timeout, force=force, closes=close_connections)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, flag
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
@@ -17,7 +17,7 @@ from .federation import FEDERATION
 
 @command("promote", http=Http.SERVER, summary="Make this secondary datacenter the primary")
 @flag("-force", BOOL, "Promote although the primary answers, or records would be lost.")
-def promote(agent: HTTPClient, args: tuple[str, ...], force: bool) -> None:
+def promote(agent: HTTPClient, force: bool) -> None:
     """Makes the agent's datacenter the primary, after the primary was lost.
 
     Its agents and the other secondaries follow without a restart, whatever
@@ -25,7 +25,6 @@ def promote(agent: HTTPClient, args: tuple[str, ...], force: bool) -> None:
 
     $ lictor operator promote -http-addr=https://10.0.2.1:8501
     """
-    limit_arguments(args, 0)
     with error_prefix("Error promoting the datacenter"):
         try:
             answer = agent.put(f"{FEDERATION}/promote", {"force": "true"} if force else None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import Group, limit_arguments
+from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
@@ -36,9 +36,7 @@ timeout_flag = flag(
 @force_flag
 @flag("-keyring", BOOL, "Send the key by gossip, to every member, even a removed host.")
 @timeout_flag
-def gossip_key(
-    agent: HTTPClient, args: tuple[str, ...], force: bool, keyring: bool, timeout: float
-) -> None:
+def gossip_key(agent: HTTPClient, force: bool, keyring: bool, timeout: float) -> None:
     """Replaces the gossip key on every agent, and retires all earlier keys.
 
     $ lictor operator rotate gossip-key
@@ -46,7 +44,6 @@ def gossip_key(
     If the cluster manages its hosts, only they get the new key. Otherwise every
     member gets it by gossip, and you must send the command to a server.
     """
-    limit_arguments(args, 0)
     retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the gossip key"):
         if not keyring and (progress := read_progress(retrying)).managed:
@@ -58,14 +55,13 @@ def gossip_key(
 @rotate.command("agent-ca", http=Http.CLIENT, summary="Replace the CA of the agents' certificates")
 @force_flag
 @timeout_flag
-def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: float) -> None:
+def agent_ca(agent: HTTPClient, force: bool, timeout: float) -> None:
     """Replaces the agent CA, and with it the key, certificate and tokens of every host.
 
     $ lictor operator rotate agent-ca
 
     The cluster must manage its hosts.
     """
-    limit_arguments(args, 0)
     retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the agent CA"):
         if (progress := read_progress(retrying)).managed and agent.settings.ca_file:

@@ -7,7 +7,7 @@ from types import EllipsisType
 from typing import Final
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, Kind, flag, parse_uint
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
@@ -39,7 +39,7 @@ def _number(name: str, low: int, high: int, unit: str) -> Kind[float]:
 PERCENT: Final = _number("percent", 0, 100, "%")
 
 
-@command("rollout", usage="[options] SERVICE", http=Http.SERVER, interspersed=True)
+@command("rollout", usage="[options] SERVICE", max_args=1, http=Http.SERVER, interspersed=True)
 @flag("-to", TEXT, "The new version, as in its instances' Meta, or a subset.")
 @flag("-from", TEXT, "The old version or subset, if several have traffic.", default="")
 @flag(
@@ -126,7 +126,6 @@ def rollout(
     The exit code is 0 on success, 1 after an error, 2 if the new subset was rejected, and 3 if the
     command had to stop without restoring the weights, or connections did not move.
     """
-    limit_arguments(args, 1)
     if not args or not args[0]:
         raise UsageError("Error: name a service")
     given = {name: value for name, value in settings.items() if isinstance(value, int | float)}

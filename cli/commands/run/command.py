@@ -19,12 +19,12 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.commands.connect.proxy import (
     UPSTREAM,
-    check_arguments,
+    check_log_level,
     log_flags,
     plan_for,
     process_flags,
 )
-from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, UINT, Flag, Kind, parse
+from lictor.cli.console.flags import BOOL, DURATION, MANY, PAIR, TEXT, UINT, Flag, Kind, parse
 from lictor.cli.console.platforms import require_linux
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.spec import UpstreamSpec
@@ -67,7 +67,7 @@ class _RunCommand(Command):
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        values, words = parse(self.flags, args)
+        values, words = self.parse(args)
         require_linux("lictor run")
         if values["rules_only"]:
             _settle(words, values, is_required=True)
@@ -142,7 +142,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 @exit_codes.permanent_failures()
 def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     """The options for the program ``args`` and the flag ``values``. Raises Failure."""
-    check_arguments((), values)
+    check_log_level(values)
     values = {**values, "port": _last_port(values["port"])}
     service = _service(values)
     data_plane = _data_plane(service, values)
@@ -441,6 +441,8 @@ def _program_flags() -> list[Flag]:
 run: Final[Command] = _RunCommand(
     "run",
     usage="[options] [-- PROGRAM [ARGUMENT ...]]",
+    max_args=MANY,
+    unit_defaults=("name",),
     http=Http.CLIENT,
     callback=_run,
     params=[

@@ -11,7 +11,7 @@ from msgspec import to_builtins
 
 from lictor import phrases
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import Group, limit_arguments
+from lictor.cli.commands.base import Group
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -47,7 +47,11 @@ snapshot = Group(
 
 
 @snapshot.command(
-    "save", usage="[options] FILE", http=Http.SERVER, summary="Save a snapshot to a file"
+    "save",
+    usage="[options] FILE",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Save a snapshot to a file",
 )
 @flag(
     "-append-filename", TEXT, "Add to the file's name: any of version,dc,node,status.", default=""
@@ -95,7 +99,6 @@ def _name_parts(agent: HTTPClient, names: set[str]) -> list[str]:
 @flag("-prefix", TEXT, "The file name prefix, before the timestamp.", default="consul")
 def snapshot_agent(
     agent: HTTPClient,
-    args: tuple[str, ...],
     interval: float,
     retain: int,
     local_path: str,
@@ -119,7 +122,6 @@ def snapshot_agent(
 
     from .agent import SnapshotRunner
 
-    limit_arguments(args, 0)
     directory = Path(local_path)
     if not directory.is_dir():
         raise Failure(f"-local-path is not a directory: {local_path}")
@@ -159,7 +161,6 @@ def _not_written(error: OSError) -> Failure:
 def _only(args: tuple[str, ...]) -> str:
     if not args:
         raise Failure("Error: FILE is required")
-    limit_arguments(args, 1)
     return args[0]
 
 
@@ -179,7 +180,11 @@ def _download(agent: HTTPClient, file: BinaryIO) -> None:
 
 
 @snapshot.command(
-    "restore", usage="[options] FILE", http=Http.SERVER, summary="Restore a snapshot from a file"
+    "restore",
+    usage="[options] FILE",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Restore a snapshot from a file",
 )
 @flag("-dry-run", BOOL, "Report what a restore would leave out, revive or refuse; change nothing.")
 @flag("-accept-loss", BOOL, "Import a Consul snapshot even if its losses could widen access.")
@@ -316,7 +321,9 @@ def _echo_section(title: str, found: Sequence[Loss]) -> None:
         echo(title, *(f"  {line(each)}" for each in found), err=True)
 
 
-@snapshot.command("inspect", usage="[options] FILE", summary="Show a snapshot file's metadata")
+@snapshot.command(
+    "inspect", usage="[options] FILE", max_args=1, summary="Show a snapshot file's metadata"
+)
 @flag("-kvdetails", BOOL, "Also show the number and size of the keys, by prefix.")
 @flag("-kvdepth", UINT, "With -kvdetails, the segments of a prefix; 0 is all.", default=2)
 @flag("-kvfilter", TEXT, "Show the details of the keys with this prefix only.", default="")
@@ -351,7 +358,9 @@ def inspect(
         echo_block(columns([["Key Name", "Count", "Size"], *rows, last]))
 
 
-@snapshot.command("decode", usage="FILE", summary="Print a snapshot file's records as JSON")
+@snapshot.command(
+    "decode", usage="FILE", max_args=1, summary="Print a snapshot file's records as JSON"
+)
 def decode(args: tuple[str, ...]) -> None:
     """Prints each record of a snapshot file as one line of JSON, with its Type and Data.
 

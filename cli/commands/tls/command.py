@@ -72,7 +72,6 @@ cert = Group(
 @flag("-common-name", TEXT, "The CA's common name; by default one with its serial.", default="")
 @flag("-cluster-id", TEXT, "Add the URI spiffe://<cluster-id>.<domain> to the CA.", default="")
 def create_ca(
-    args: tuple[str, ...],
     domain: str,
     days: int,
     name_constraint: bool,
@@ -123,7 +122,6 @@ def create_ca(
 @flag("-additional-dnsname", VALUE, "An additional DNS name. May be repeated.", multiple=True)
 @flag("-additional-ipaddress", VALUE, "An additional IP address. May be repeated.", multiple=True)
 def create_cert(
-    args: tuple[str, ...],
     server: bool,
     client: bool,
     cli: bool,

@@ -38,13 +38,9 @@ class Silent(Failure):
 class UsageError(Failure):
     """A usage error; the command's help is printed after the message."""
 
-    def __init__(self, message: str, *, on_stdout: bool = False) -> None:
-        super().__init__(message)
-        self.on_stdout = on_stdout
-
 
 class BadFlag(Failure):
-    """A flag cannot be parsed."""
+    """A command line cannot be parsed."""
 
 
 class UnknownFlag(BadFlag):

@@ -46,19 +46,12 @@ def test_commands_send_the_expected_request(lictor, agent, words, request_line, 
         (["force-leave"], "NAME"),
         (["rtt"], "NODE1"),
         (["event"], "-name"),
-        (["event", "-name=x", "a", "b"], "one argument"),
     ],
 )
 def test_misuse_shows_the_help(lictor, agent, words, expected):
     outcome = lictor(*words)
     assert (outcome.code, outcome.stdout) == (1, "")
     assert outcome.stderr == Mentions(f"{expected} ... Usage: lictor {words[0]} ")
-
-
-def test_leave_with_arguments_prints_help_on_stdout(lictor, agent):
-    outcome = lictor("leave", "x")
-    assert (outcome.code, outcome.stderr) == (1, Mentions("no arguments"))
-    assert outcome.stdout.startswith("Usage: lictor leave [options]")
 
 
 def test_monitor_copies_the_log(lictor, agent):

@@ -202,8 +202,9 @@ def test_a_bad_setting_is_refused_by_name(lictor, config, key, value):
         (("-grpc-addr=https://127.0.0.1:1",), "no CA to trust"),
     ],
 )
-def test_bad_flags_are_explained(lictor, config, words, message):
-    outcome = lictor("connect", "envoy", "-bootstrap", "-grpc-addr=127.0.0.1:1", *words)
+def test_bad_flags_are_explained(lictor, config, monkeypatch, words, message):
+    monkeypatch.setenv("LICTOR_GRPC_ADDR", "127.0.0.1:1")
+    outcome = lictor("connect", "envoy", "-bootstrap", *words)
     assert outcome.code == 1
     assert outcome.stderr == Mentions(message)
 

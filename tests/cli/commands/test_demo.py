@@ -9,7 +9,7 @@ from support.mentions import Mentions
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
-        (["now"], "too many arguments"),
+        (["now"], "no arguments"),
         (
             ["-mesh=false", "-plot=a.png"],
             "-plot needs the mesh and cannot be used with -mesh=false",

@@ -23,7 +23,7 @@ from lictor.cli.commands.install import layout, system
 from lictor.cli.commands.install.readiness import programs_resolve
 from lictor.cli.commands.install.survey import as_written, merged
 from lictor.cli.commands.snapshot.contents import load
-from lictor.cli.console.flags import parse
+from lictor.cli.console.flags import split, values_of
 from lictor.daemon.host_env import load_on_host
 from lictor.process.errors import BadFlag, Failure
 from lictor.process.terminal import echo
@@ -254,7 +254,8 @@ def _flags(program: str, words: list[str]) -> dict[str, Any]:
             "If a script starts the agent, let it use `exec`.",
         )
     try:
-        values: dict[str, Any] = parse(agent_flags.flags(), words[1:])[0]
+        known = agent_flags.flags()  # Consul takes the last of a repeated flag
+        values: dict[str, Any] = values_of(known, split(known, words[1:]).flags)
     except BadFlag as error:
         raise Failure(f"Error: Lictor lacks a flag of {UNIT}: {error}") from error
     if values["dev"] or values["config_format"]:

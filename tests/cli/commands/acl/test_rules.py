@@ -99,7 +99,6 @@ def test_rules_are_translated_and_laid_out(lictor, tmp_path):
     ("words", "expected"),
     [
         ([], "TRANSLATE ... required"),
-        (["a", "b"], "one argument ... 2"),
         (["@/nope"], "/nope ... no such file"),
         (
             ['key "'],
