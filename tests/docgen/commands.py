@@ -22,9 +22,9 @@ help that `lictor COMMAND -h` prints.
 
 - Flags come before arguments, and take one dash or two. A boolean flag takes a value only after
   `=`.
-- A stray word, a repeated flag that takes one value, and a flag after the arguments are errors, and the command
-  then changes nothing. To pass an argument that looks like one of the command's flags, put `--` before the
-  arguments. `lock` and `watch` pass all words after their child's name to the child.
+- A stray word, a repeated flag that takes one value, and a flag after the arguments are errors.
+  The command then changes nothing. To pass an argument that looks like one of the command's flags,
+  put `--` before the arguments. The words after the child of `lock` or `watch` belong to the child.
 - Each `CONSUL_` environment variable is also read as `LICTOR_`, which takes precedence.
 - Commands and sidecars honour `http_proxy`, `https_proxy` and `no_proxy` for an agent on another
   host.
