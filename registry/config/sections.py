@@ -140,8 +140,8 @@ class HTTPConfig(Section, frozen=True):
     trusted_origins: Annotated[
         tuple[str, ...],
         Key(
-            "Origins of web pages that [may "
-            "write](../reference/ui.md#writes-from-other-sites) to this agent."
+            "Origins of web pages that [may write](../reference/ui.md#writes-from-other-sites) to "
+            "this agent, and [public names](../reference/ui.md#reads-by-a-public-name) for reads."
         ),
     ] = ()
     use_cache: Annotated[bool, Key("Honour `?cached`.")] = True

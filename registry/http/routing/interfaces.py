@@ -65,6 +65,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """As configured. See :attr:`current_primary`."""
     domain: str = "consul"
     """The DNS domain for service discovery."""
+    alt_domain: str = ""
+    """A second such domain; empty for none."""
     node_name: str = ""
     node_id: str = ""
     data_dir: str = ""
@@ -90,7 +92,7 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     path_prefix: str = ""
     """A prefix that a request's path may have, without a final slash; empty for none."""
     trusted_origins: tuple[str, ...] = ()
-    """The origins of other web pages that may write."""
+    """The origins of other web pages that may write. Their names may also be used for reads."""
     ui: bool = False
     """Whether ``/`` redirects to the UI."""
     metrics_server: MetricsProxy | None = None

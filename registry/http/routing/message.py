@@ -25,6 +25,8 @@ class Head(msgspec.Struct, frozen=True):
     """The values of ``headers.VARY``, a line each."""
     from_browser: bool = False
     """Whether it has a header that ``cross_origin.py`` decides by."""
+    public_host: str = ""
+    """The name in ``Host``, if an outsider could have registered it."""
 
 
 class Body:
@@ -72,3 +74,5 @@ class Message(msgspec.Struct):
     body: Body | None
     endless: bool = False
     """Whether its route streams until the client leaves; set when it is routed."""
+    plain_address: str = ""
+    """The agent's address at which it arrived without TLS; empty for HTTPS and Unix sockets."""

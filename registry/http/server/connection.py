@@ -73,9 +73,9 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_address", "_batch", "_began", "_clock", "_drained", "_eof", "_full_since", "_handle",
-        "_limiter", "_linger", "_parser", "_peer", "_probed", "_probing", "_reading", "_request",
-        "_reusable", "_streaming", "_then", "_transport", "_used_at", "_waiting",
-        "head_since",
+        "_limiter", "_linger", "_parser", "_peer", "_plain_address", "_probed", "_probing",
+        "_reading", "_request", "_reusable", "_streaming", "_then", "_transport", "_used_at",
+        "_waiting", "head_since",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +95,7 @@ class Connection(asyncio.Protocol):
         self._parser = RequestParser(max_head)
         self._address = address
         self._peer: object = None
+        self._plain_address = ""
         self._began = 0.0
         """When the head of the current request was parsed."""
         self._transport: asyncio.Transport | None = None
@@ -133,6 +134,8 @@ class Connection(asyncio.Protocol):
         self._transport = made
         self._used_at = self._clock.now()
         own = transport.get_extra_info("sockname")
+        if isinstance(own, tuple) and transport.get_extra_info("ssl_object") is None:
+            self._plain_address = str(own[0])
         if refusal := self._limiter.admit(self, self._address, str(own[0]) if own else ""):
             self._handle = partial(_handle_if_essential, self._handle, refusal)
             self._reusable, self.head_since = False, self._used_at
@@ -222,7 +225,7 @@ class Connection(asyncio.Protocol):
                 self.head_since = now
             return None
         self._request, self._used_at, self.head_since = request, now, None
-        self._began = now
+        self._began, request.plain_address = now, self._plain_address
         if (body := request.body) is not None:
             if parser.buffer:
                 parser.read_body(body)

@@ -110,6 +110,8 @@ class Dispatcher:
             is_probe = sent.target.partition("?")[0] == READY
             reply = Reply(503, self.refusal.body) if is_probe else self.refusal
             return self._encoder.wire(sent, reply)
+        if sent.head.public_host and (refusal := self._resolver.rebinding_refusal(sent)):
+            return self._encoder.wire(sent, refusal)  # before the cache, whose key has no Host
         cache = self._cache
         if sent.target in cache.targets and (found := cache.find(sent)) is not None:
             if not isinstance(found, Wire):
@@ -134,7 +136,7 @@ class Dispatcher:
                 return self._encoder.wire(sent, found, routed=False)
             match, path = found
         if resolver.has_restrictions or head.from_browser:
-            refusal = resolver.refusal(method, path, sent.remote, head.headers)
+            refusal = resolver.refusal(sent, path)
             if refusal is not None:
                 return self._refuse(sent, match, refusal)
         query, token, pretty = _NO_QUERY, head.token, context.config.pretty

@@ -15,6 +15,7 @@ from typing import Final
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from multidict import CIMultiDict, CIMultiDictProxy
 
+from lictor.registry.http.routing.cross_origin import public_host
 from lictor.registry.http.routing.message import Head
 from lictor.registry.http.routing.response import accepts_gzip
 from lictor.registry.limits import input_limits
@@ -113,6 +114,7 @@ def parse_headers(minor: bytes, lines: bytes) -> Head:
         any(varying[: len(READ_OPTIONS)]),
         "\n".join(varying),
         "Origin" in headers or "Sec-Fetch-Site" in headers,
+        public_host(headers.get("Host", "")),
     )
 
 

@@ -7,7 +7,6 @@ unknown path, blocked path, write restriction; then malformed query string and m
 from __future__ import annotations
 
 import html
-from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 from urllib.parse import urlsplit
@@ -120,9 +119,27 @@ class RouteResolver:
             return _moved(method, self._pages if has_prefix(self._config) else f"{prefix}/", "")
         return found
 
-    def refusal(
-        self, method: str, path: str, remote: str, headers: Mapping[str, str]
-    ) -> Reply | None:
+    def rebinding_refusal(self, sent: Message) -> Reply | None:
+        """The 403 for a read of the API that a page may have sent by DNS rebinding.
+
+        Raises:
+            BadRequest: the target is malformed.
+        """
+        config = self._config
+        if sent.method not in READING:
+            return None
+        if not cross_origin.is_rebound_read(sent, _effective_token(sent), config):
+            return None
+        found = self.find(sent)
+        if isinstance(found, Reply):  # the UI's files, which a user needs to log in
+            return None
+        match, path = found
+        route = match.endpoint.methods.get("GET")
+        # With ACLs, a page that sends any made-up token would reach the public routes anyway.
+        is_public = config.acl_enabled and route is not None and not route.needs_token
+        return None if is_public or path == READY else cross_origin.rebound_read(config)
+
+    def refusal(self, sent: Message, path: str) -> Reply | None:
         """The 403 for a blocked path, or for a write from the wrong address or web page."""
         blocked = self._config.blocked_prefixes
         # Lictor's own health routes serve what Consul's do
@@ -135,11 +152,11 @@ class RouteResolver:
                 f"{phrases.ENDPOINT_BLOCKED}: see http_config.block_endpoints".encode(),
                 code=ErrorCode.ENDPOINT_BLOCKED,
             )
-        if method in READING:
+        if sent.method in READING:
             return None
-        if not self._may_write(remote):
+        if not self._may_write(sent.remote):
             return Reply(403, phrases.ACCESS_RESTRICTED.encode(), code=ErrorCode.ENDPOINT_BLOCKED)
-        return cross_origin.refusal(headers, self._config)
+        return cross_origin.refusal(sent.head.headers, _effective_token(sent), self._config)
 
     def with_query(self, sent: Message, match: Match, raw: str) -> tuple[Match, Query] | Reply:
         """``match`` as the query string ``raw`` completes it, and that parsed; or the refusal."""
@@ -161,7 +178,7 @@ class RouteResolver:
         except StatusError as error:
             return Reply(error.status, str(error).encode(), code=error.code)
         path = match.endpoint.path + match.rest
-        return self.refusal(sent.method, path, sent.remote, sent.head.headers) or match
+        return self.refusal(sent, path) or match
 
     def _may_write(self, remote: str) -> bool:
         """Whether ``remote`` is in ``allow_write_http_from``."""
@@ -172,6 +189,14 @@ class RouteResolver:
         except ValueError:
             return False
         return any(address in network for network in self._writers)
+
+
+def _effective_token(sent: Message) -> str:
+    """The token that counts for ``sent``: ``?token`` takes precedence over the headers."""
+    try:
+        return parse_query(sent.target.partition("?")[2]).get("token") or sent.head.token
+    except (BadEscape, TooLarge):  # the request is refused when it is routed
+        return ""
 
 
 def probe_route(method: str, path: str, match: Match) -> Route | None:

@@ -156,6 +156,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
     return HTTPConfig(
         datacenter=config.datacenter,
         domain=config.domain,
+        alt_domain=config.alt_domain,
         node_name=config.node_name,
         node_id=node_id,
         data_dir="" if config.dev else config.data_dir,

@@ -603,7 +603,8 @@ def test_another_site_cannot_write(tab, demo):
     port = demo.cluster.published.http
     send = "async ([url, body]) => void await fetch(url, {method: 'POST', mode: 'no-cors', body})"
     query = '{"Name": "x", "Service": {"Service": "x"}}'
-    tab.page.goto(f"http://attacker.test:{port}/v1/status/leader")
+    tab.page.goto(f"http://attacker.test:{port}/v1/lictor/ready")
+    assert tab.page.evaluate("async () => (await fetch('/v1/catalog/nodes')).status") == 403
     for target in (demo.url, f"http://attacker.test:{port}"):  # across sites, and by rebinding
         with tab.page.expect_response("**/v1/query") as sent:
             tab.page.evaluate(send, [f"{target}/v1/query", query])

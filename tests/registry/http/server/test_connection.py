@@ -297,6 +297,7 @@ def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_rea
         "Origin",
         "Sec-Fetch-Site",
         "X-Forwarded-For",
+        "X-Forwarded-Proto",
     }
     assert tokens <= read <= {*VARY, *tokens, *uncached}
 
