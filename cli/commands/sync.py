@@ -7,6 +7,7 @@ from typing import Any
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
 
 from .base import Group
 
@@ -113,7 +114,7 @@ def docker(agent: HTTPClient, **flags: Any) -> None:
     "The node address of a NodePort Service: ExternalOnly, ExternalFirst or InternalOnly.",
     default="ExternalOnly",
 )
-@flag("-exclusive-names", BOOL, "Leave out a Service whose catalog name has another owner.")
+@flag("-exclusive-names", BOOL, "No effect: a name always has one owner.", default=...)
 @flag(
     "-allow-shared-name",
     TEXT,
@@ -134,13 +135,15 @@ def kubernetes(agent: HTTPClient, **flags: Any) -> None:
     """Sync services between a Kubernetes cluster and the catalog, until interrupted.
 
     Services and their endpoints become catalog instances, and catalog services become
-    ExternalName Services. Of several copies, one works and the others wait. It needs the
-    extra k8s.
+    ExternalName Services. A Service whose catalog name has another owner is left out.
+    Of several copies, one works and the others wait. It needs the extra k8s.
 
     $ lictor sync kubernetes -kubeconfig=cluster.yaml -deny-k8s-namespace=kube-system
     """
     from lictor.sync.main import run_kubernetes_sync
 
+    if flags.pop("exclusive_names") is False:
+        raise Failure("Error: names are always exclusive; to share one, use -allow-shared-name")
     flags["critical_after"] = flags["critical_after"] or 0.0
     run_kubernetes_sync(agent.settings, **flags)
 

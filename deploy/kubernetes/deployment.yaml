@@ -33,7 +33,7 @@ spec:
             - -deny-k8s-namespace=kube-system
             - -deny-k8s-namespace=kube-public
             - -node-port-sync-type=ExternalFirst
-            - -exclusive-names # allow an exception with -allow-shared-name=NAMESPACE/NAME
+            # To let a Service share a name that has another owner: -allow-shared-name=NAMESPACE/NAME
             - -critical-after=2m
             - -token-file=/etc/lictor-sync/token
             - -listen=:8080

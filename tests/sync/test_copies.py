@@ -146,7 +146,7 @@ def test_a_dry_run_shows_the_changes_and_makes_none(world):
 
 def test_a_host_s_name_needs_consent_even_while_the_host_is_away(world):
     register_external(world.admin, "vault")
-    stop = world.start(exclusive_names=True)
+    stop = world.start()
     world.expect("web", ONE)
     world.kube.put(claiming("Vault"))
     [found] = wait_for("the doctor", lambda: world.findings("kubernetes-service-problem"))
@@ -154,22 +154,22 @@ def test_a_host_s_name_needs_consent_even_while_the_host_is_away(world):
     assert instances(world.admin, "vault") == [HOST]
     stop()
     deregister(world.admin, "machine")
-    stop = world.start(exclusive_names=True)
+    stop = world.start()
     wait_for("the second report", lambda: len(world.reports("dev/mine")) == 2)
     assert not instances(world.admin, "vault")
     stop()
-    world.start(exclusive_names=True, allow_shared_name=("dev/vault",))
+    world.start(allow_shared_name=("dev/vault",))
     world.expect("vault", POD)
     world.kube.delete(claiming("Vault"))
     wait_for("the key's end", lambda: world.admin.kv.keys(f"{KEYS}names/") == [f"{KEYS}names/web"])
 
 
 def test_only_the_same_namespace_of_another_cluster_joins_a_name(world):
-    world.start(exclusive_names=True, to_k8s=False)
+    world.start(to_k8s=False)
     world.expect("web", ONE)
     second = world.cluster("two")
     second.put(claiming("web"))
-    world.start(second, exclusive_names=True, to_k8s=False)
+    world.start(second, to_k8s=False)
     wait_for("the report", lambda: world.reports("dev/mine"))
     second.put(service("web"), endpoint_slice("web", "10.0.0.2"))
     world.expect("web", ONE, TWO)

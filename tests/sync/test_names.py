@@ -17,7 +17,7 @@ NAME = "db-eu-prod"
 
 
 def decide(services, owner=None, registered=(), foreign=(), **flags):
-    options = Options(add_k8s_namespace_suffix=True, **{"exclusive_names": True} | flags)
+    options = Options(add_k8s_namespace_suffix=True, **flags)
     desired = Translator(options).translate(msgspec.convert(services, list[Service]), [], [])
     known = {"foreign": {(each, NAME) for each in foreign}, "registered": registered}
     return names.decide(desired.claims, {NAME: owner} if owner else {}, options=options, **known)
@@ -40,12 +40,6 @@ def test_the_owner_does_not_depend_on_the_order_of_the_list(services, known, ref
     for listed in (services, services[::-1]):
         decision = decide(listed, **known)
         assert decision.refused == {each.subject for each in decision.problems} == refused
-
-
-def test_without_exclusive_names_sharing_is_reported_while_it_lasts():
-    shared = decide([PLAIN], foreign=["eu-prod"], exclusive_names=False)
-    assert (shared.refused, len(shared.problems)) == (set(), 1)
-    assert not decide([PLAIN], shared.owners[NAME], exclusive_names=False).problems
 
 
 def test_the_sync_of_another_datacenter_leaves_a_service_alone():

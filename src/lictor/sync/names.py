@@ -64,11 +64,9 @@ def decide(
                 if claim.key not in foreign:
                     continue
                 reason = f"instances from elsewhere have joined its name {name}"
-            elif options.exclusive_names:
+            else:
                 decision.refused.add(claim.source)
                 reason = f"it is not synced, because the name {name} belongs to {other}"
-            else:
-                reason = f"it shares the name {name} with {other}"
             consent = command_line("-allow-shared-name={}/{}", claim.namespace, name)
             decision.problems.append(Problem(claim.source, f"{reason}; {consent} allows that"))
     return decision
@@ -78,9 +76,7 @@ def _owner(
     rivals: list[Claim], stored: str | None, foreign: Collection[tuple[str, str]], options: Options
 ) -> str:
     """``rivals`` are in order of precedence."""
-    if stored and any(claim.namespace == stored for claim in rivals):
-        return stored
-    if stored and options.exclusive_names:
+    if stored:
         return stored
     # A namespace that may share the name needs no title to it, and must not lock out its owner.
     candidates = sorted(rivals, key=lambda claim: options.may_share(*claim.key))

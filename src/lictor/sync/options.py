@@ -43,7 +43,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     sync_clusterip_services: bool = True
     sync_lb_services_endpoints: bool = False
     node_port_sync_type: str = "ExternalOnly"
-    exclusive_names: bool = False
     allow_shared_name: tuple[str, ...] = ()
     critical_after: float = 0.0
 

@@ -57,7 +57,6 @@ spec:
             - -deny-k8s-namespace=kube-public
             - -deny-k8s-namespace={{ .Release.Namespace }}
             - -node-port-sync-type=ExternalFirst
-            - -exclusive-names
             - -critical-after=2m
             - -listen=:8080
             {{- range .Values.sync.args }}
