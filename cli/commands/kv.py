@@ -13,7 +13,6 @@ from lictor.cli.api.keys import Entry
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_data, read_text, wants_json
-from lictor.cli.console.program_name import is_called_as_consul
 from lictor.cli.console.progress import progress
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, Refused
@@ -22,7 +21,6 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import as_text, echo, echo_data, is_terminal
 from lictor.runtime.escaping import escape
-from lictor.shell import command_line
 
 from . import history
 from .base import Group
@@ -70,7 +68,7 @@ class Exported(msgspec.Struct, frozen=True):
 )
 @flag("-base64", BOOL, "Print values in base64.")
 @flag("-detailed", BOOL, "Also print indexes, flags and the lock's session.")
-@flag("-keys", BOOL, "Print only key names, up to the next -separator.")
+@flag("-keys", BOOL, "Print only key names, up to the next -separator unless with -recurse.")
 @flag("-recurse", BOOL, "Print every key that starts with the prefix.")
 @flag("-separator", TEXT, 'The separator for -keys; "" lists full key names.', default="/")
 @format_flag
@@ -100,7 +98,7 @@ def get(
     key = args[0].removeprefix("/") if args else ""
     if not key and not (keys or recurse):
         raise Failure("Error: KEY is required")
-    all_names = keys and recurse and is_called_as_consul()
+    all_names = keys and recurse
     keys = keys and not (all_names and detailed)
     if keys:
         body = _read(agent, key, {"keys": "", "separator": "" if all_names else separator})
@@ -339,7 +337,7 @@ def export(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     http=Http.SERVER,
     summary="Import keys from JSON",
 )
-@flag("-prefix", TEXT, "Prepend this prefix to every key.", default="")
+@flag("-prefix", TEXT, "Write the keys below this folder.", default="")
 def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
     """Writes the keys that "lictor kv export" printed.
 
@@ -351,15 +349,9 @@ def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
     if not args:
         raise Failure("Error: DATA is required: the JSON, @FILE, or - for stdin")
     entries = _importable(read_text(args[0]))
-    is_folder = bool(prefix) and is_called_as_consul()
-    if prefix and not is_folder and not prefix.endswith("/"):
-        folder = command_line("-prefix={}", f"{prefix}/")
-        echo(f"Warning: no slash follows the prefix; for a folder, use {folder}", err=True)
     with progress("Importing", len(entries)) as advance:
         for entry, value in entries:
-            key = prefix + entry.key
-            if is_folder:
-                key = f"{prefix.rstrip('/')}/{entry.key.lstrip('/')}"
+            key = f"{prefix.rstrip('/')}/{entry.key.lstrip('/')}" if prefix else entry.key
             with error_prefix(f"Error writing the key {key}"):
                 query = {"flags": str(entry.flags) if entry.flags else None}
                 agent.put(f"/v1/kv/{key.removeprefix('/')}", query, body=value)

@@ -6,12 +6,13 @@ import subprocess
 import threading
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from lictor import phrases
 from lictor.cli.api.sessions import Session, session
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, DURATION, INT, MANY, TEXT, flag
+from lictor.cli.console.program_name import is_called_as_consul
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.core.lease import TIMING
 from lictor.client.core.locks import Exclusion, Lock, Semaphore
@@ -29,14 +30,22 @@ from .base import command
 
 CHILD_FAILED: Final = 2
 """The exit code of ``-child-exit-code``."""
+CANNOT_START: Final = 127
+"""The status of a child that did not start, as a shell reports a missing program."""
 REQUEST_GRACE: Final = 0.5
 """Seconds that a request may take beyond ``-timeout``."""
 HELD: Final = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
 LOCK_LOST: Final = "Stopping the child, because the lock was lost"
 
 
+class _Outcome(NamedTuple):
+    child_status: int
+    """0 also for a child that this command stopped."""
+    is_lock_lost: bool = False
+
+
 @command("lock", usage="[options] PREFIX CHILD...", max_args=MANY, program_at=1, http=Http.SERVER)
-@flag("-child-exit-code", BOOL, "Exit 2 when the child fails.")
+@flag("-child-exit-code", BOOL, "Exit 2 when the child fails, instead of with its status.")
 @flag("-monitor-retry", INT, "Failed lock checks in a row to retry, 2s apart.", default=3)
 @flag("-n", INT, "The maximum number of holders; above 1, a semaphore is used.", default=1)
 @flag("-name", TEXT, "The name of the lock's session.", default="")
@@ -62,6 +71,8 @@ def lock(
     cannot be renewed for 15s, the child's process tree gets SIGTERM, and SIGKILL
     5s later, before anyone else can acquire the lock. The tree is also terminated
     if this command is killed or stays suspended.
+
+    It exits with the child's status, or with 1 if the lock was lost.
 
     $ lictor lock backup/nightly ./backup.sh
 
@@ -97,7 +108,7 @@ def lock(
         _acquire(exclusion, held, timeout)
         held.begin_use()
         # After an exception nothing is released: destroying the session starts the lock delay.
-        failed = not _run(
+        outcome = _run(
             held.monitor(exclusion, retries=monitor_retry),
             held,
             words,
@@ -112,7 +123,11 @@ def lock(
             raise Failure(f"Lock lost: its session could not be renewed for {TIMING.ttl:g}s")
     if not is_back:
         return 1
-    return CHILD_FAILED if failed and child_exit_code else 0
+    if outcome.child_status and child_exit_code:
+        return CHILD_FAILED
+    if is_called_as_consul():  # scripts for Consul expect 0
+        return 0
+    return 1 if outcome.is_lock_lost else outcome.child_status
 
 
 def _acquire(exclusion: Exclusion, held: Session, timeout: float) -> None:
@@ -142,8 +157,8 @@ def _run(
     stdin: int | None,
     progress: VerboseOutput,
     interrupts: SignalHandler,
-) -> bool:
-    """Run the child until it exits or the lock is lost; return whether it succeeded."""
+) -> _Outcome:
+    """Run the child until it exits or the lock is lost."""
     child: Subprocess | None = None
     reason = ""
     try:
@@ -169,12 +184,12 @@ def _run(
         interrupts.ignore()
     except CannotStart as error:
         echo(error.message, err=True)
-        return False
+        return _Outcome(CANNOT_START)
     except KeyboardInterrupt:
         interrupts.ignore()
         reason = "Stopping the child, because a signal arrived"
     if child is None:  # the signal arrived before the child started
-        return False
+        return _Outcome(1)
     if reason:
         try:
             progress.log(reason)
@@ -188,7 +203,10 @@ def _run(
     progress.log(
         "The child has stopped" if reason else "The child has ended, so the lock is released"
     )
-    return fault is None or bool(reason)  # a child that we stopped has not failed
+    if reason:
+        return _Outcome(0, is_lock_lost=reason == LOCK_LOST)
+    code = child.exit_code()
+    return _Outcome(code if code >= 0 else 128 - code)  # a signal, as a shell reports it
 
 
 def _release(exclusion: Exclusion, held: Session, progress: VerboseOutput) -> bool:

@@ -171,9 +171,10 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
 
     An update that names no grant keeps them all, unless it has -no-merge.
 
-    Without an -append flag, the grants that you name replace all policies, roles and
-    identities, except the kinds that have their -merge flag. Each grant that is
-    removed is named on standard error.
+    Policies that you name replace the token's policies, and roles its roles. Without
+    an -append flag, an update that names any grant also replaces the service and node
+    identities. A -merge flag keeps its kind. Each grant that is removed is named on
+    standard error.
 
     $ lictor acl token update -id=986193 -append-policy-name=deploy
     """
@@ -210,7 +211,7 @@ def _merged_kinds(given: dict[str, Any]) -> set[str]:
         appends = any(given[f"append_{name}"] for name in flags)
         if given["no_merge"] and (any_appended or given[merge]):
             raise Failure("Error: -no-merge excludes the -append and -merge flags")
-        stays = any_appended or (kind in {"Policies", "Roles"} and is_called_as_consul())
+        stays = any_appended or kind in {"Policies", "Roles"}
         if given[merge] or appends or (stays and not replaces):
             merging.add(kind)
     return set() if given["no_merge"] else merging

@@ -66,7 +66,6 @@ def test_kv(play):
         kv get -recurse nosuch
         kv get -keys cli/
         kv get -keys -separator= cli/
-        kv get -keys -recurse cli/
         kv get -keys nosuch
         kv get -keys a b
         kv get

@@ -61,9 +61,7 @@ def test_lock(play):
         lock -http-addr=127.0.0.1:1 p ls
         lock -verbose lk 'env | grep CONSUL_LOCK; echo hi'
         lock -verbose -n=2 lk2 'echo hi'
-        lock lk 'exit 5'
         lock -child-exit-code lk 'exit 5'
-        lock -shell=false lk /nope
         lock -shell=false -child-exit-code lk /nope
         lock -shell=false lk echo a 'b  c'
         lock lk echo a 'b  c'
@@ -135,7 +133,7 @@ def test_a_child_is_terminated_when_its_lock_is_lost(address, monkeypatch):
             [consul_server.BINARY, "kv", "delete", "lost/.lock"], check=True, capture_output=True
         )
         assert held.stdout.readline() == "told\n"
-        assert held.wait(timeout=30) == 0  # how it ended is not the child's own doing
+        assert held.wait(timeout=30) == 1  # the lock was lost; the child has not failed
 
 
 # Consul's tool does so, too, but ends alone where the signal comes before it listens for any

@@ -276,10 +276,21 @@ class TestCommand:
         }
         assert agent.requests[-1] == "PUT /v1/session/destroy/me"
 
-    @pytest.mark.parametrize(("words", "code"), [([], 0), (["-child-exit-code"], 2)])
-    def test_the_childs_failure_is_reported(self, lictor, words, code):
-        outcome = lictor("lock", *words, "p", "exit 5")
-        assert (outcome.code, outcome.stderr) == (code, Mentions("exit status 5"))
+    @pytest.mark.parametrize(
+        ("program", "words", "code", "error"),
+        [
+            ("lictor", ["p", "exit 7"], 7, "exit status 7"),
+            ("lictor", ["p", "kill -KILL $$"], 137, "killed"),
+            ("lictor", ["-shell=false", "p", "/nope"], 127, "/nope"),
+            ("lictor", ["-child-exit-code", "p", "exit 7"], 2, "exit status 7"),
+            ("consul", ["p", "exit 7"], 0, "exit status 7"),
+            ("consul", ["-child-exit-code", "p", "exit 7"], 2, "exit status 7"),
+        ],
+    )
+    def test_the_childs_failure_is_reported(self, lictor, monkeypatch, program, words, code, error):
+        monkeypatch.setattr("sys.argv", [program])
+        outcome = lictor("lock", *words)
+        assert (outcome.code, outcome.stderr) == (code, Mentions(error))
 
     @pytest.mark.parametrize(
         ("asked", "step"),
@@ -303,7 +314,8 @@ class TestCommand:
 
     def test_a_lost_lock_is_reported_without_verbose(self, lictor, monkeypatch):
         monkeypatch.setattr(Lock, "wait_for_loss", lambda _: None)
-        assert lictor("lock", "p", "sleep 60").stderr == Mentions("lock was lost")
+        outcome = lictor("lock", "p", "sleep 60")
+        assert (outcome.code, outcome.stderr) == (1, Mentions("lock was lost"))
 
     def test_a_failure_to_acquire_never_starts_the_child(self, lictor, monkeypatch):
         def refuse(*_):

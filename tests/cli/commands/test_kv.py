@@ -138,23 +138,15 @@ def test_delete(lictor, agent):
     ]
 
 
+@pytest.mark.parametrize("program", ["lictor", "consul"])
 @pytest.mark.parametrize(
-    ("program", "prefix", "key", "written", "warns"),
-    [
-        ("consul", "p", "a/b", "p/a/b", False),
-        ("consul", "p/", "/a/", "p/a/", False),
-        ("consul", "", "a", "a", False),
-        ("lictor", "p", "a", "pa", True),
-        ("lictor", "p/", "a", "p/a", False),
-    ],
+    ("prefix", "key", "written"), [("p", "a/b", "p/a/b"), ("p/", "/a/", "p/a/"), ("", "a", "a")]
 )
-def test_import_joins_prefix_and_key(
-    lictor, agent, monkeypatch, program, prefix, key, written, warns
-):
+def test_import_joins_prefix_and_key(lictor, agent, monkeypatch, program, prefix, key, written):
     monkeypatch.setattr("sys.argv", [program])
     agent.answers[f"PUT /v1/kv/{written}"] = True
     outcome = lictor("kv", "import", f"-prefix={prefix}", f'[{{"key": "{key}", "value": ""}}]')
-    assert (outcome.code, bool(outcome.stderr)) == (0, warns)
+    assert (outcome.code, outcome.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("verb", ["put", "delete"])

@@ -77,8 +77,9 @@ async def test_a_token_update_removes_no_grant_unseen(cluster, command, program)
     token = await cluster.manage("GET", f"/v1/acl/token/{ID}")
     assert (token["Name"], token["ServiceIdentities"][0]["Datacenters"]) == ("new", ["dc1", "dc2"])
     await run(f"{update} -no-merge -append-role-name=r", code=1)
-    replaced = {'"a"', '"web"'} | ({'"r"'} if program == "lictor" else set())
+    replaced = {'"a"', '"web"'}
     assert await removed_by("-policy-name=p") == replaced
+    assert not await removed_by("-service-identity=db")
     assert await removed_by("-no-merge") == names - replaced
 
 
@@ -105,7 +106,8 @@ async def test_proxy_defaults_without_a_name_are_reported_as_global(cluster, com
 async def test_called_as_consul_commands_print_what_it_prints_today(cluster, command):
     run = partial(command, cluster)
     await run("lictor kv put a/b/c secret")
-    assert await run("lictor kv get -keys -recurse a/") == "a/b/\n"
+    assert await run("lictor kv get -keys a/") == "a/b/\n"
+    assert await run("lictor kv get -keys -recurse a/") == "a/b/c\n"
     assert await run("consul kv get -keys -recurse a/") == "a/b/c\n"
     details = await run("consul kv get -keys -recurse -detailed a/")
     assert [word in details for word in ("a/b/c", "ModifyIndex", "secret")] == [True, True, False]

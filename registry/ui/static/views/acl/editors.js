@@ -116,7 +116,7 @@ export async function tokenEditor(token) {
       ...(!token && { Local: local.checked, ExpirationTTL: lifetime.value || undefined }),
     }),
     flags: () => ({
-      "no-merge": Boolean(token && !token.TemplatedPolicies) && !Object.values(grants.flags()).flat().length,
+      "no-merge": Boolean(token && !token.TemplatedPolicies),
       description: description.value,
       ...grants.flags(),
       local: local.checked,
