@@ -174,7 +174,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
         optional_fields={"ACLToken": ("expiration_offset",)},
     ),
     13: Additions(),
-    14: Additions(),
+    14: Additions(
+        optional_fields={
+            "CompleteRestore": ("requested_by",),
+        },
+    ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

@@ -246,7 +246,10 @@ class Snapshots:
                     await under_way.popleft()
             while under_way:
                 await under_way.popleft()
-            await self._propose(CompleteRestore(id_, count, recovers_hosts=True), origin)
+            complete = CompleteRestore(
+                id_, count, recovers_hosts=True, requested_by=origin.accessor
+            )
+            await self._propose(complete, origin)
         except BaseException:  # also if the caller has disconnected
             await cancel_and_wait(*under_way)
             await self._forget(id_)

@@ -57,6 +57,9 @@ class CompleteRestore(Command, frozen=True, tag="restore-complete"):
     recovers_hosts: bool = False
     """Whether rebuilt servers take the snapshot's hosts also after their adoption, and record
     which enrollments they have lost."""
+    requested_by: str = ""
+    """The accessor ID of the caller's token. With it, deleted management tokens stay deleted, and
+    the ACL bootstrap stays closed."""
 
 
 class AbandonRestore(Command, frozen=True, tag="restore-abandon"):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NoLeader, NoToken, PermissionDenied, RegistryError
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.commands.cluster import CompleteRestore
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.commands.txn import ApplyOperations
 from lictor.registry.model.operator.migration import StartMigration
@@ -104,6 +105,8 @@ class ACLEnforcer:
         self._in_flight = InFlight()
         self._acl_changes = 0
         """Commands in flight that may change a token's permissions."""
+        self._restore: asyncio.Future[object] | None = None
+        """The result of a restore in flight. Later commands will meet other tokens and records."""
         self._tokens: dict[str, _Token] = {}
         """By secret, since the last batch was applied."""
         replica.on_propose = self._proposed
@@ -123,6 +126,13 @@ class ACLEnforcer:
         if declared.acl is management:
             self._acl_changes += 1
             applied.add_done_callback(self._acl_change_ended)
+        if type(command) is CompleteRestore:
+            self._restore = applied
+            applied.add_done_callback(self._restore_ended)
+
+    def _restore_ended(self, applied: asyncio.Future[object]) -> None:
+        if self._restore is applied:
+            self._restore = None
 
     def _acl_change_ended(self, _: asyncio.Future[object]) -> None:
         self._acl_changes -= 1
@@ -163,6 +173,9 @@ class ACLEnforcer:
                 if other_secrets is not None:
                     await self.remote.identify(other_secrets(call.order))
             await self._replica.confirm()
+            while self._restore is not None:
+                await asyncio.wait((self._restore,))
+                await self._replica.confirm()
             return self._decide(secret, call)
         try:
             return self._decide(secret, call)
@@ -183,7 +196,7 @@ class ACLEnforcer:
         Raises:
             PermissionDenied: the token is unknown or does not allow it.
         """
-        if type(write.command) is ApplyOperations:
+        if type(write.command) is ApplyOperations or self._restore is not None:
             return None
         if not self._node.has_lease(caught_up=self._acl_changes > 0):
             return None

@@ -17,6 +17,7 @@ from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
 
+from .acl.restore import keep_management
 from .hosts.rebuild import recover_hosts
 from .hosts.restore import keep_membership
 from .mesh.wildcards import keep_narrow_wildcards
@@ -66,6 +67,8 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     keep_migration(tx.state, restored, time=tx.time)
     keep_promotion(tx.state, restored)
     keep_narrow_wildcards(tx.state, restored)
+    if command.requested_by:
+        keep_management(tx.state, restored, requested_by=command.requested_by)
     if command.recovers_hosts:
         recover_hosts(tx, restored)
     else:

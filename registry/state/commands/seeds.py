@@ -26,16 +26,28 @@ SECONDARY: Final = "secondary"
 MAX_REVOKED: Final = 1024
 """Deleted management tokens that are remembered, besides those in a leader's configuration."""
 
+_TOKEN: Final = "token/"  # noqa: S105 - the prefix of a name
+
 
 def token_seed(secret: str) -> str:
     """The name under which ``secret`` is recorded."""
-    return f"token/{secret_digest(secret)}"
+    return _TOKEN + secret_digest(secret)
 
 
 def is_used(state: State, name: str) -> bool:
     """Whether the seed ``name`` is recorded."""
     used = state.seeds.rows.get(ONLY)
     return used is not None and (name in used.names or name in used.revoked)
+
+
+def deleted_tokens(state: State) -> list[str]:
+    """The recorded names of the management tokens that no longer exist."""
+    used = state.seeds.rows.get(ONLY, UsedSeeds())
+    return [
+        name
+        for name in (*used.revoked, *used.names)
+        if name.startswith(_TOKEN) and not state.tokens.count("secret", name.removeprefix(_TOKEN))
+    ]
 
 
 @command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)

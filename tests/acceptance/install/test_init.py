@@ -138,7 +138,7 @@ def test_revoked_tokens_stay_revoked_and_one_step_replaces_the_management_token(
         report = shell.check("lictor snapshot restore -dry-run old.snap")
         assert stored["metrics"]["accessor"] in report
         shell.check("lictor snapshot restore old.snap")
-        assert shell.run("lictor init -finish c")[0] == 1
+        assert (is_valid(first), is_valid("$CONSUL_HTTP_TOKEN")) == (False, True)
         shell.check(rotate)
         assert (is_valid(first), is_valid("$CONSUL_HTTP_TOKEN")) == (False, True)
 

@@ -157,3 +157,56 @@ async def test_a_reset_file_is_reported_and_does_not_fit_after_a_restore(cluster
     cluster.world.host("s0").disk.remove(RESET)
     await allow_reset(cluster)
     assert await cluster.status("s0", "PUT", "/v1/acl/bootstrap") == 200
+
+
+@pytest.mark.parametrize("leaked", [ROOT, THIRD])
+@simulated(1, **MANAGED)
+async def test_a_restore_revives_no_deleted_management_token(cluster, leaked):
+    await create(cluster, THIRD)
+    archive = await cluster.snapshot("s0", token=ROOT)
+    planted = SECOND.replace("b", "c")
+    for secret in (SECOND, planted):
+        await create(cluster, secret)
+    await revoke(cluster, leaked, by=SECOND)
+    for _ in range(2):  # the restored state remembers the deletion
+        await restore(cluster, archive, SECOND)
+        await restart(cluster)
+        valid = {it for it in (ROOT, SECOND, THIRD, planted) if await is_valid(cluster, it)}
+        assert valid == {ROOT, SECOND, THIRD} - {leaked}
+
+
+@simulated(1, **MANAGED)
+async def test_a_restore_keeps_no_newer_token_if_it_drops_none(cluster):
+    archive = await cluster.snapshot("s0", token=ROOT)
+    for secret in (SECOND, THIRD):
+        await create(cluster, secret)
+    await revoke(cluster, THIRD, by=ROOT)
+    await restore(cluster, archive, SECOND)
+    assert [await is_valid(cluster, it) for it in (ROOT, SECOND, THIRD)] == [True, False, False]
+
+
+@simulated(1)
+async def test_a_snapshot_from_before_the_acls_opens_no_bootstrap(cluster):
+    await cluster.put("s0", "db/password", b"1")
+    archive = await cluster.snapshot("s0")
+    await restart(cluster, **{"acl.enabled": True, "acl.default_policy": "deny"})
+    secret = (await cluster.call("s0", "PUT", "/v1/acl/bootstrap"))["SecretID"]
+    await restore(cluster, archive, secret)
+    assert await cluster.status("s0", "PUT", "/v1/acl/bootstrap") == 403
+    assert await cluster.get("s0", "/v1/kv/db/password?raw", token=secret) == 1
+
+
+@simulated(3, **MANAGED)
+async def test_a_write_during_a_restore_needs_a_token_of_the_restored_state(cluster):
+    leader = await cluster.leader()
+    archive = await cluster.snapshot(leader, token=ROOT)
+    await create(cluster, SECOND)
+
+    async def write(number):
+        await asyncio.sleep(number / 2000)
+        return await cluster.status(leader, "PUT", f"/v1/kv/{number}", b"1", token=SECOND)
+
+    restoring = cluster.call(leader, "PUT", "/v1/snapshot", archive, token=ROOT)
+    _, *statuses = await asyncio.gather(restoring, *map(write, range(200)))
+    assert set(statuses) == {200, 403}
+    assert await cluster.get(leader, "/v1/kv/?keys", token=ROOT) == []
