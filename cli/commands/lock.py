@@ -195,6 +195,11 @@ def _run(
             progress.log(reason)
         finally:
             child.stop(progress.log)
+    return _report_end(child, reason, progress)
+
+
+def _report_end(child: Subprocess, reason: str, progress: VerboseOutput) -> _Outcome:
+    """Wait for ``child``. ``reason`` says why this command stopped it, if it did."""
     fault = child.wait()
     if reason == LOCK_LOST:
         echo("Warning: the lock was lost, so the child was stopped", err=True)

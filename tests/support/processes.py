@@ -25,6 +25,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from support.command_lines import last_wins
 from support.polling import attempts, wait_for
 
 FIRST_PORT, LAST_PORT = 10_081, 19_000
@@ -179,8 +180,7 @@ class Agent:
     def command_line(self) -> list[str]:
         ports = self.ports
         role = ["-server", "-bootstrap-expect=1"] if self.is_server else []
-        return [
-            *self.command,
+        words = [
             "agent",
             *([*role, f"-data-dir={self.data_dir}"] if self.durable else ["-dev"]),
             f"-node={self.name}",
@@ -197,6 +197,7 @@ class Agent:
             "-hcl=disable_update_check = true",
             *self.arguments,
         ]
+        return [*self.command, *last_wins(words)]
 
     def start(self, *, seconds: float = 40.0) -> float:
         """Start on fresh ports; return the seconds until the first answer as a leader."""
