@@ -208,7 +208,9 @@ class Backend(LocalReader, Registry, Datacenters, Operator, LeafSigner, Coordina
             RegistryError: no leader, or a disk error.
         """
 
-    async def restore_snapshot(self, pieces: AsyncIterator[bytes], origin: Origin) -> LeftOut:
+    async def restore_snapshot(
+        self, pieces: AsyncIterator[bytes], origin: Origin, *, allow_other_cluster: bool = False
+    ) -> LeftOut:
         """Restore the archive in ``pieces`` on all servers; return the Consul data left out.
 
         Raises:

@@ -38,7 +38,12 @@ class Servers(Backend, Protocol):
 
     @override
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
+        self,
+        pieces: AsyncIterator[bytes],
+        origin: Origin,
+        *,
+        secret: str | None = None,
+        allow_other_cluster: bool = False,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
 

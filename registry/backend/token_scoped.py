@@ -106,9 +106,13 @@ class TokenScopedBackend(WriteAPI):
         """Save a snapshot archive."""
         return await self._servers.open_snapshot(stale=stale, secret=self._secret())
 
-    async def restore_snapshot(self, pieces: AsyncIterator[bytes], origin: Origin) -> LeftOut:
+    async def restore_snapshot(
+        self, pieces: AsyncIterator[bytes], origin: Origin, *, allow_other_cluster: bool = False
+    ) -> LeftOut:
         """Restore a snapshot archive."""
-        return await self._servers.restore_snapshot(pieces, origin, secret=self._secret())
+        return await self._servers.restore_snapshot(
+            pieces, origin, secret=self._secret(), allow_other_cluster=allow_other_cluster
+        )
 
     # -- status ------------------------------------------------------------------------------------
 

@@ -475,11 +475,21 @@ class RemoteServers(WriteAPI):
         return await open_remote(self._callers, self._failover.call, stale=stale, secret=secret)
 
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
+        self,
+        pieces: AsyncIterator[bytes],
+        origin: Origin,
+        *,
+        secret: str | None = None,
+        allow_other_cluster: bool = False,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
         return await restore_remote(
-            self._callers, self._failover.call, pieces, origin, secret=secret
+            self._callers,
+            self._failover.call,
+            pieces,
+            origin,
+            secret=secret,
+            allow_other_cluster=allow_other_cluster,
         )
 
     async def relay_transfer(self, relayed: RelayTransfer) -> Relayed:

@@ -151,11 +151,23 @@ class RelayedServers(WriteAPI):
         return await open_remote(relay, relay.open, stale=stale, secret=secret)
 
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
+        self,
+        pieces: AsyncIterator[bytes],
+        origin: Origin,
+        *,
+        secret: str | None = None,
+        allow_other_cluster: bool = False,
     ) -> LeftOut:
         """Restore a snapshot in that datacenter."""
         relay = TransferRelay(self._local.send_call, self._datacenter)
-        return await restore_remote(relay, relay.open, pieces, origin, secret=secret)
+        return await restore_remote(
+            relay,
+            relay.open,
+            pieces,
+            origin,
+            secret=secret,
+            allow_other_cluster=allow_other_cluster,
+        )
 
     # -- status ------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import structlog
 from typing_extensions import override
 
@@ -24,12 +25,14 @@ from lictor.registry.compat.json_decode import Shape, declare, decode_value
 from lictor.registry.compat.json_syntax import InvalidJson, parse
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.model.records import Record
-from lictor.runtime.interfaces import Runtime
+from lictor.runtime.interfaces import Disk, Runtime
 
 log = structlog.get_logger("recovery")
 
 PEERS: Final = "peers.json"
 INFO: Final = "peers.info"
+FORMER_IDS: Final = "former-clusters.json"
+"""The cluster IDs that recoveries have replaced, each with the Unix time in milliseconds."""
 MAX_SIZE: Final = 64 * 1024
 """Maximum size of peers.json, in bytes."""
 
@@ -159,6 +162,18 @@ def configuration_of(
     )
 
 
+def read_former_ids(data_dir: Path, disk: Disk) -> dict[str, int]:
+    """The cluster IDs that this server had before its recoveries. A damaged file has none."""
+    path = data_dir / "raft" / FORMER_IDS
+    try:
+        return msgspec.json.decode(disk.read(path), type=dict[str, int])
+    except FileNotFoundError:
+        return {}
+    except (ValueError, RecursionError) as error:
+        log.warning("ignored a damaged file", path=str(path), error=str(error))
+        return {}
+
+
 async def recover_from_peers(
     data_dir: Path,
     runtime: Runtime,
@@ -193,7 +208,12 @@ async def recover_from_peers(
     peers = read_peers(content)
 
     def decide(me: int, known: Configuration) -> Configuration:
-        return configuration_of(peers, known, me=me, node_id=node_id, address=address)
+        configuration = configuration_of(peers, known, me=me, node_id=node_id, address=address)
+        if known.cluster_id:  # first, because the recovery erases that ID
+            replaced = {f"{known.cluster_id:016x}": int(runtime.clock.wall() * 1000)}
+            former = read_former_ids(data_dir, disk) | replaced
+            disk.write_atomic(directory / FORMER_IDS, msgspec.json.encode(former))
+        return configuration
 
     thread = StorageThread(storage, disk)
     forced = await reconfigure(storage, thread, runtime.rng, machine, decide)

@@ -29,6 +29,12 @@ MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
 """The ID of the builtin/global-read-only policy."""
 
+METRICS_POLICY: Final = "lictor-metrics"
+"""The policy that ``lictor init`` creates for the metrics token."""
+
+CHART_DESCRIPTION: Final = "Kept by the Helm chart"
+"""The description of the policies, tokens and binding rules that the Helm chart creates."""
+
 MAX_NAME: Final = 256
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")

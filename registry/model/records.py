@@ -351,11 +351,15 @@ class UsedSeeds(Record, frozen=True, kw_only=True):
     """What no server's configuration may create again. There is at most one such record."""
 
     names: tuple[str, ...] = ()
+    """Also the cluster's former IDs; see ``registry/snapshots/former_ids.py``."""
     revoked: tuple[str, ...] = ()
     """The names of other deleted management tokens, oldest first."""
     create_index: int = 0
     modify_index: int = 0
 
+
+LOCK_FLAGS: Final = 0x2DDCCBC058A50C18
+"""The flags of the key of a lock. Source: Consul's API client."""
 
 SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
 """The flags of the keys of a semaphore. Source: Consul's API client."""

@@ -271,6 +271,8 @@ class FinishRestore(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
     number: int
     origin: Origin
+    allow_other_cluster: bool = False
+    """A server before protocol version 16 ignores this, and restores any cluster's snapshot."""
 
 
 class AbortTransfer(msgspec.Struct, frozen=True, array_like=True, tag=25):

@@ -408,11 +408,23 @@ class Server(WriteAPI):
             return await open_remote(self.pool, self._forward, stale=False, secret=secret)
 
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
+        self,
+        pieces: AsyncIterator[bytes],
+        origin: Origin,
+        *,
+        secret: str | None = None,
+        allow_other_cluster: bool = False,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
         if not self.raft.is_leader:
-            return await restore_remote(self.pool, self._forward, pieces, origin, secret=secret)
+            return await restore_remote(
+                self.pool,
+                self._forward,
+                pieces,
+                origin,
+                secret=secret,
+                allow_other_cluster=allow_other_cluster,
+            )
         await self._authorize(secret, OpenRestore())
         attributed = await self._authorize(secret, FinishRestore(0, origin))
         origin = cast(FinishRestore, attributed.call).origin
@@ -420,7 +432,9 @@ class Server(WriteAPI):
         try:
             async for chunk in pieces:
                 await upload.feed(chunk)
-            return await self.snapshots.restore(upload, origin)
+            return await self.snapshots.restore(
+                upload, origin, allow_other_cluster=allow_other_cluster
+            )
         except NotLeader as error:
             raise NoLeader(phrases.NO_LEADER) from error
         finally:

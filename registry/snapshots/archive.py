@@ -65,7 +65,7 @@ class Peers(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Meta(msgspec.Struct, frozen=True, rename="pascal"):
-    """The content of ``meta.json``, with Consul's fields and two of Lictor's own."""
+    """The content of ``meta.json``, with Consul's fields and three of Lictor's own."""
 
     version: int = 0
     id: str = msgspec.field(name="ID", default="")
@@ -82,6 +82,10 @@ class Meta(msgspec.Struct, frozen=True, rename="pascal"):
     datacenter: str = ""
     cluster_id: str = msgspec.field(name="ClusterID", default="")
     """In hex. Consul, and releases before format version 10, leave both empty."""
+    former_cluster_ids: dict[str, int] = msgspec.field(
+        name="FormerClusterIDs", default_factory=dict
+    )
+    """See :data:`~.former_ids.FormerIDs`."""
 
 
 class Damaged(Exception):

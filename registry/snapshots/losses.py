@@ -27,6 +27,9 @@ ACCEPT_LOSS: Final = "accept-loss"
 OTHER_DATACENTER: Final = "allow-other-datacenter"
 """The flag and query parameter that allow the restore of another datacenter's snapshot."""
 
+OTHER_CLUSTER: Final = "allow-other-cluster"
+"""The flag and query parameter that let another cluster's snapshot replace what users wrote."""
+
 
 class Loss(msgspec.Struct, frozen=True, rename="pascal"):
     """A record that is left out, is imported without a part, or does not work as in Consul."""
@@ -61,7 +64,7 @@ class Report(msgspec.Struct, frozen=True, rename="pascal"):
     losses: tuple[Loss, ...] = ()
     """What cannot be imported from a Consul snapshot. Losses that could widen access come first."""
     mismatch: str = ""
-    """Why it is refused as another datacenter's snapshot."""
+    """Why it is refused as the snapshot of another datacenter or another cluster."""
     revived_tokens: tuple[RevivedToken, ...] = ()
     """In a dry run, the tokens that do not exist now and would be valid again."""
     differences: tuple[Loss, ...] = ()
@@ -75,8 +78,8 @@ class Report(msgspec.Struct, frozen=True, rename="pascal"):
         return self.losses + self.differences
 
 
-class OtherDatacenter(Refused):
-    """The snapshot is another datacenter's. The operator corrects the address, or allows it."""
+class ForeignSnapshot(Refused):
+    """The snapshot is not this cluster's. The operator corrects the command, or allows it."""
 
 
 class LossNotAccepted(Refused):
@@ -109,6 +112,16 @@ def mismatch(saved_in: str, target: str) -> str:
         f"the snapshot is of datacenter {quoted(saved_in)}, not {quoted(target)}, so nothing was"
         f" changed. To replace the data of {quoted(target)} with it, use -{OTHER_DATACENTER}"
         f" (?{OTHER_DATACENTER} over HTTP)."
+    )
+
+
+def other_cluster(saved_by: str, target: str, user_data: Sequence[str]) -> str:
+    """Why a snapshot of the cluster ``saved_by``, empty if unknown, may not replace ``target``."""
+    source = f"cluster {quoted(saved_by)}" if saved_by else "Consul or an unknown cluster"
+    return (
+        f"the snapshot is of {source}, and this cluster ({target}) has data of its own, so nothing"
+        f" was changed. To replace that data, use -{OTHER_CLUSTER} (?{OTHER_CLUSTER} over HTTP)."
+        f" It includes: {', '.join(user_data)}."
     )
 
 

@@ -1,4 +1,4 @@
-"""Which cluster a snapshot belongs to, and so which files a schedule may prune. Sans-IO."""
+"""Which cluster a snapshot belongs to, and so what may be restored, replaced or pruned. Sans-IO."""
 
 from __future__ import annotations
 
@@ -7,24 +7,44 @@ from collections.abc import Mapping
 from .archive import Meta
 
 
-def is_same_cluster(meta: Meta | None, own: Meta) -> bool:
-    """Whether the cluster that saved ``own`` also saved ``meta``, which is ``None`` if unreadable.
+def is_same_cluster(meta: Meta | None, cluster: Meta) -> bool:
+    """Whether ``meta``, which is ``None`` if unreadable, belongs to the saver of ``cluster``.
 
-    Consul and older releases name no cluster; two of their snapshots must have a server in common.
+    A snapshot under a former ID counts only if it is from before the cluster took over. A later one
+    shows that the former cluster lives on, and that this one is a copy.
+
+    Consul and older releases name no cluster; such a snapshot must have a server in common.
     """
-    if meta is None or (meta.datacenter, meta.cluster_id) != (own.datacenter, own.cluster_id):
+    if meta is None or meta.datacenter not in {"", cluster.datacenter}:
         return False
-    theirs, ours = _servers(meta), _servers(own)
-    return bool(own.cluster_id or theirs == ours or theirs & ours)
+    if not meta.cluster_id:
+        theirs, ours = _servers(meta), _servers(cluster)
+        return bool(theirs & ours) or not (theirs or ours or cluster.cluster_id)
+    if meta.cluster_id == cluster.cluster_id:
+        return True
+    until_ms = cluster.former_cluster_ids.get(meta.cluster_id)
+    return until_ms is not None and saved_at_ms(meta) <= until_ms
+
+
+def saved_at_ms(meta: Meta) -> int:
+    """The Unix time at which a snapshot was saved, which ends its ID; 0 if the ID has none."""
+    digits = meta.id.rpartition("-")[2]
+    return int(digits) if digits.isdecimal() and len(digits) < 19 else 0
 
 
 def _servers(meta: Meta) -> set[str]:
     return {peer.id for peer in meta.configuration.servers} if meta.configuration else set()
 
 
+def _is_pruned_by(meta: Meta | None, own: Meta) -> bool:
+    """A cluster that has an ID leaves the files without one to its operator."""
+    is_unnamed = meta is not None and own.cluster_id and not meta.cluster_id
+    return is_same_cluster(meta, own) and not is_unnamed
+
+
 def expired(files: Mapping[str, Meta | None], own: Meta, retain: int) -> list[str]:
     """The names to delete among ``files``, which are oldest first. ``retain`` 0 keeps all."""
-    names = [name for name, meta in files.items() if is_same_cluster(meta, own)]
+    names = [name for name, meta in files.items() if _is_pruned_by(meta, own)]
     return names[:-retain] if retain > 0 else []
 
 
@@ -33,6 +53,6 @@ def newest_of_others(files: Mapping[str, Meta | None], own: Meta) -> set[str]:
     newest = {
         meta and (meta.datacenter, meta.cluster_id): name
         for name, meta in files.items()
-        if not is_same_cluster(meta, own)
+        if not _is_pruned_by(meta, own)
     }
     return set(newest.values())

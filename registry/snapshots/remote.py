@@ -118,6 +118,7 @@ async def restore_remote(
     origin: Origin,
     *,
     secret: str | None = None,
+    allow_other_cluster: bool = False,
 ) -> LeftOut:
     """Upload the archive in ``chunks`` to the leader and restore it; return what was skipped."""
     address, returned = await somewhere(_with_token(OpenRestore(), secret))
@@ -127,7 +128,8 @@ async def restore_remote(
         async for chunk in chunks:
             for start in range(0, len(chunk) or 1, CHUNK_BYTES):  # an empty one is a keep-alive
                 await server.call(WriteChunk(number, chunk[start : start + CHUNK_BYTES]))
-        left_out: LeftOut = await server.call(FinishRestore(number, origin), LeftOut)
+        finish = FinishRestore(number, origin, allow_other_cluster)
+        left_out: LeftOut = await server.call(finish, LeftOut)
     except BaseException:
         with suppress(OSError, RegistryError):
             await server.call(AbortTransfer(number))

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.acl import ACLToken
-from lictor.registry.model.records import AutopilotSettings
+from lictor.registry.model.records import AutopilotSettings, UsedSeeds
 from lictor.registry.state.commands.format_hold import (
     autopilot_to_restore,
     recorded_format,
@@ -27,11 +27,12 @@ from lictor.registry.state.commands.format_hold import (
 )
 from lictor.registry.state.commands.mesh.ca import has_intermediate
 from lictor.registry.state.snapshots import Loader, StateCopy, with_rows
-from lictor.registry.state.store import State
+from lictor.registry.state.store import ONLY, State
 from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Disk, Runtime
 
 from .archive import CHUNK_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker, is_consul_state, packed
+from .former_ids import FormerIDs, former_ids, with_former_ids
 from .losses import Loss, counted, line, listed
 
 log = structlog.get_logger("snapshot")
@@ -81,6 +82,7 @@ class Upload:
         self.hosts: frozenset[object] = frozenset()
         """The primary keys of its hosts."""
         self._autopilot: AutopilotSettings | None = None
+        self.seeds: UsedSeeds | None = None
         self.format_version = 1
         self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
@@ -146,6 +148,7 @@ class Upload:
                 state.hosts,
                 state.autopilot,
                 state.cluster_format,
+                state.seeds,
             )
             loader = Loader(state, store_records=False, always=tuple(each.name for each in read))
             for chunk in chain([first], chunks):
@@ -158,6 +161,7 @@ class Upload:
             self.hosts = frozenset(state.hosts.rows)
             self.has_intermediate = has_intermediate(state)
             self._autopilot = next(iter(state.autopilot.rows.values()), None)
+            self.seeds = state.seeds.rows.get(ONLY)
             self.format_version = max(loader.format_version, recorded_format(state))
             require_supported(self.format_version)
             self.has_history = bool(
@@ -194,6 +198,7 @@ class Upload:
             yield True
         self.meta = replace(self.meta, size=self._file.tell())
         self.losses = reader.losses
+        self.seeds = state.seeds.rows.get(ONLY)
         self._autopilot = next(iter(state.autopilot.rows.values()), None)
         self.tokens = list(state.tokens.rows.values())
 
@@ -210,17 +215,22 @@ class Upload:
         while chunk := await self._aside(lambda: next(chunks, b"")):
             yield chunk
 
-    async def parts(self, replacing: State | None = None) -> AsyncIterator[bytes]:
+    async def parts(
+        self, replacing: State | None = None, former: FormerIDs | None = None
+    ) -> AsyncIterator[bytes]:
         """The state in parts for the log. Call :meth:`check` first.
 
         They carry the hold of the state that they are ``replacing``: a server of format 10 would
-        not keep it by itself.
+        not keep it by itself. They also carry the cluster's ``former`` IDs, in place of their own.
         """
         chunks = self._chunks(CHUNK_BYTES)
         if replacing is not None:
             settings = autopilot_to_restore(replacing, self._autopilot)
             if settings != self._autopilot:
                 chunks = with_rows(chunks, replacing.autopilot.name, [settings])
+            if former is not None and former != former_ids(self.seeds):
+                seeds = with_former_ids(self.seeds, former)
+                chunks = with_rows(chunks, replacing.seeds.name, [seeds])
         parts = self._parts(chunks)
         while part := await self._aside(lambda: next(parts, b"")):
             yield part

@@ -20,12 +20,12 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ACLToken
 from lictor.runtime.interfaces import Runtime
 
-from .archive import PROBE_BYTES, is_consul_archive, peek_meta
+from .archive import PROBE_BYTES, Meta, is_consul_archive, peek_meta
 from .losses import (
+    ForeignSnapshot,
     LeftOut,
     Loss,
     LossNotAccepted,
-    OtherDatacenter,
     Report,
     RevivedToken,
     counted,
@@ -55,8 +55,13 @@ class Restore:
         dry_run: bool,
         datacenter: str | None,
         wildcard_rules: Container[bool],
+        ask_leader: Callable[[Meta], Awaitable[str]] | None = None,
     ) -> None:
-        """``directory`` holds the scratch files. With ``datacenter``, no other is accepted."""
+        """``directory`` holds the scratch files. With ``datacenter``, no other is accepted.
+
+        ``ask_leader`` returns why the leader would refuse a snapshot as another cluster's.
+        """
+        self._ask_leader = ask_leader
         self._datacenter = datacenter
         self._runtime = runtime
         self._upload = Upload(runtime, directory=directory, wildcard_rules=wildcard_rules)
@@ -74,7 +79,7 @@ class Restore:
 
         Raises:
             LossNotAccepted: it could widen access, and this is not a dry run.
-            OtherDatacenter: it is another datacenter's, and this is not a dry run.
+            ForeignSnapshot: it is another datacenter's or cluster's, and this is not a dry run.
             RegistryError: the archive is invalid, or ``restore`` failed.
         """
         left_out: LeftOut = {}
@@ -107,13 +112,17 @@ class Restore:
             if token.secret_id not in secrets and not 0 < token.expires_at <= now
         )
 
-    def _mismatch(self, saved_in: str) -> str:
-        return "" if self._datacenter is None else mismatch(saved_in, self._datacenter)
+    async def _mismatch(self, meta: Meta) -> str:
+        if self._datacenter is not None and (reason := mismatch(meta.datacenter, self._datacenter)):
+            return reason
+        return await self._ask_leader(meta) if self._ask_leader else ""
 
-    def _needs_no_check(self, start: bytes) -> bool:
+    async def _needs_no_check(self, start: bytes) -> bool:
         """Whether the archive that begins with ``start`` can go to the leader as it is."""
-        meta = peek_meta(start)
-        return not (meta is None or self._mismatch(meta.datacenter) or is_consul_archive(start))
+        meta = await self._runtime.disk.run_aside(
+            lambda: None if is_consul_archive(start) else peek_meta(start)
+        )
+        return meta is not None and not await self._mismatch(meta)
 
     async def _for_the_leader(self, received: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """The archive to restore. An empty chunk keeps the transfer open during long work."""
@@ -122,8 +131,7 @@ class Restore:
             head += chunk
             yield b""
         start = bytes(head)
-        is_plain = await self._runtime.disk.run_aside(lambda: self._needs_no_check(start))
-        if is_plain and not self._dry_run:
+        if not self._dry_run and await self._needs_no_check(start):
             yield start
             async for chunk in received:
                 yield chunk
@@ -134,20 +142,20 @@ class Restore:
             yield b""
         async for _ in self._upload.check_in_steps():
             yield b""
-        self._decide()
+        await self._decide()
         async for chunk in self._upload.archive():
             yield chunk
 
-    def _decide(self) -> None:
+    async def _decide(self) -> None:
         """Set the report; return only if the archive is to be restored."""
         upload = self._upload
         report = report_of(upload.losses, upload.differences, accept_loss=self._accept_loss)
         self.report = replace(report, interruptions=tuple(upload.interruptions))
-        if reason := self._mismatch(self._upload.meta.datacenter):
+        if reason := await self._mismatch(upload.meta):
             self.report = replace(self.report, refused=True, mismatch=reason)
         if self._dry_run:  # I1
             raise _DryRunEnded
         if reason:
-            raise OtherDatacenter(reason)
+            raise ForeignSnapshot(reason)
         if self.report.refused:
             raise LossNotAccepted(self.report.findings)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 from io import BytesIO
@@ -64,11 +64,17 @@ class Cluster:
     peers: tuple[Peer, ...]
     datacenter: str = ""
     id: str = ""
+    former_ids: dict[str, int] = field(default_factory=dict)
 
     @property
     def identity(self) -> Meta:
         """The part of an archive's metadata that names this cluster."""
-        return Meta(configuration=Peers(self.peers), datacenter=self.datacenter, cluster_id=self.id)
+        return Meta(
+            configuration=Peers(self.peers),
+            datacenter=self.datacenter,
+            cluster_id=self.id,
+            former_cluster_ids=self.former_ids,
+        )
 
 
 class Export:

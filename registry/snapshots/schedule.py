@@ -146,7 +146,8 @@ class SnapshotScheduler:
         return self._regular_at + self.interval - self._clock.wall()
 
     async def _find_newest(self) -> None:
-        own = self._cluster().identity
+        # A file under a former ID may have a higher index, and would hide the need for a new one.
+        own = msgspec.structs.replace(self._cluster().identity, former_cluster_ids={})
         newest, self._regular_at = None, 0.0
         for at, name in reversed(await self._files()):
             if (meta := await self._meta(name)) and is_same_cluster(meta, own):

@@ -40,14 +40,26 @@ from lictor.registry.rpc.protocol import (
 from lictor.registry.state.commands.format_hold import blocked_by_hold, held_format
 from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.snapshots import StateCopy
-from lictor.registry.state.store import State
+from lictor.registry.state.store import ONLY, State
 from lictor.runtime.interfaces import Runtime, uuid4
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from .archive import Peer
-from .losses import FORMER_HOSTS, LeftOut, LossNotAccepted, counted, report_of
+from .archive import Meta, Peer
+from .former_ids import FormerIDs, former_ids, merged
+from .losses import (
+    FORMER_HOSTS,
+    ForeignSnapshot,
+    LeftOut,
+    LossNotAccepted,
+    counted,
+    mismatch,
+    other_cluster,
+    report_of,
+)
+from .ownership import is_same_cluster, saved_at_ms
 from .restore import Upload, log_losses
 from .save import Cluster, Export
+from .user_data import user_data
 
 log = structlog.get_logger("snapshot")
 
@@ -90,6 +102,8 @@ class Snapshots:
         self._directory = directory
         self._older_servers = older_servers
         self.is_restoring = False
+        self.recovered_from: FormerIDs = {}
+        """The IDs before this server's recoveries, which the state may not have recorded yet."""
         self._open: dict[int, tuple[Export | Upload, float]] = {}
         self._next = 0
         self._watches = TaskSet()
@@ -136,7 +150,8 @@ class Snapshots:
             for member in configuration.members
         )
         cluster_id = f"{node.cluster_id:016x}" if node.cluster_id else ""
-        return Cluster(node.term, peers, self._datacenter, cluster_id)
+        former = merged(former_ids(self._machine.state.seeds.rows.get(ONLY)), self.recovered_from)
+        return Cluster(node.term, peers, self._datacenter, cluster_id, former)
 
     async def _export(self, *, in_memory: bool) -> Export:
         node = self._node
@@ -172,11 +187,26 @@ class Snapshots:
         """Start an upload for a restore."""
         return Upload(self._runtime, directory=self._directory)
 
-    async def restore(self, upload: Upload, origin: Origin) -> LeftOut:
+    async def refusal(self, meta: Meta) -> str:
+        """Why the snapshot may not replace the state without the operator's consent, or empty.
+
+        Another datacenter's snapshot has a flag of its own, which the receiving agent has checked.
+        """
+        cluster = self.cluster()
+        if is_same_cluster(meta, cluster.identity) or mismatch(meta.datacenter, self._datacenter):
+            return ""
+        await self._freshen()
+        found = user_data(self._machine.state)
+        return other_cluster(meta.cluster_id, cluster.id, found) if found else ""
+
+    async def restore(
+        self, upload: Upload, origin: Origin, *, allow_other_cluster: bool = False
+    ) -> LeftOut:
         """Validate the upload and replace every server's state with it; return what was skipped.
 
         Raises:
             NotLeader: this server is not the leader; nothing was changed.
+            ForeignSnapshot: it would replace what users wrote with the data of another cluster.
             RegistryError: the archive is invalid or could widen access, or leadership was lost.
         """
         if not self._node.is_leader:
@@ -190,7 +220,10 @@ class Snapshots:
             report = report_of(upload.losses, upload.differences, accept_loss=False)
             if report.refused:
                 raise LossNotAccepted(report.findings, advice="Use an upgraded agent.")
-            await self._replicate(upload, origin)
+            if not allow_other_cluster and (reason := await self.refusal(meta)):
+                raise ForeignSnapshot(reason)
+            former = self._former_ids_after(upload, is_copy=allow_other_cluster)
+            await self._replicate(upload, origin, former)
         finally:
             self.is_restoring = False
         log_losses(report.losses)
@@ -220,10 +253,21 @@ class Snapshots:
             await export.close()
             await upload.close()
 
-    async def _replicate(self, upload: Upload, origin: Origin) -> None:
+    def _former_ids_after(self, upload: Upload, *, is_copy: bool) -> FormerIDs:
+        """A rebuilt cluster succeeds the snapshot's. A copy of another cluster's data does not."""
+        cluster, meta = self.cluster(), upload.meta
+        is_rebuild = not is_same_cluster(meta, cluster.identity)
+        if is_copy or not is_rebuild or not meta.cluster_id or meta.datacenter != self._datacenter:
+            return cluster.former_ids
+        now_ms = max(int(self._runtime.clock.wall() * 1000), saved_at_ms(meta))
+        inherited = merged(former_ids(upload.seeds), meta.former_cluster_ids)
+        return merged(cluster.former_ids, inherited, {meta.cluster_id: now_ms})
+
+    async def _replicate(self, upload: Upload, origin: Origin, former: FormerIDs) -> None:
         if 0 < (held := held_format(self._machine.state)) < upload.format_version:
             raise blocked_by_hold("this snapshot", needs=upload.format_version, held=held)
-        older = [name for name, has in self._older_servers().items() if has < upload.format_version]
+        needed = max(upload.format_version, self._machine.state.seeds.since if former else 1)
+        older = [name for name, has in self._older_servers().items() if has < needed]
         if older:
             names = ", ".join(sorted(older))
             raise Refused(
@@ -238,7 +282,7 @@ class Snapshots:
         under_way: deque[asyncio.Task[object]] = deque()
         count = 0
         try:
-            async for part in upload.parts(self._machine.state):
+            async for part in upload.parts(self._machine.state, former):
                 command = StageRestore(id_, count, part)
                 under_way.append(asyncio.ensure_future(self._propose(command, origin)))
                 count += 1
@@ -300,7 +344,9 @@ class Snapshots:
         if isinstance(call, FinishRestore) and isinstance(found, Upload):
             del self._open[call.number]  # a restore may take long without being idle
             try:
-                return await self.restore(found, call.origin)
+                return await self.restore(
+                    found, call.origin, allow_other_cluster=call.allow_other_cluster
+                )
             finally:
                 await found.close()
         raise NotFound("the snapshot transfer is no longer open")

@@ -168,7 +168,7 @@ def measure(request: Request, cluster: ProcessCluster, client: Agent) -> stalls.
 def play(
     chosen: list[Request], cluster: ProcessCluster, client: Agent, archive: bytes
 ) -> Iterator[stalls.Row]:
-    restore = Request("/v1/snapshot", "PUT", archive)
+    restore = Request("/v1/snapshot?allow-other-cluster", "PUT", archive)
     yield measure(restore, cluster, client)
     for request in chosen:
         if request.restores:
@@ -190,7 +190,10 @@ def count_work(chosen: list[Request], archive: bytes, divisor: int) -> list[int]
         counts = []
         for request in chosen:
             if request.restores or not counts:
-                assert await send(cluster, Request("/v1/snapshot", "PUT", archive)) == 200
+                assert (
+                    await send(cluster, Request("/v1/snapshot?allow-other-cluster", "PUT", archive))
+                    == 200
+                )
                 await asyncio.sleep(5.0)  # for the management token
                 count_visits(cluster.servers["s0"].machine.state)
             with counted_work() as work:

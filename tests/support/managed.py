@@ -138,6 +138,11 @@ class Managed:
         at = at or next(name for name in self.cluster.names if name in self.cluster.agents)
         return await self.cluster.response(at, method, path, body, token=self.token)
 
+    async def until_writable(self, at="s0"):
+        """Wait until a new server accepts a write, and leave no key behind."""
+        await eventually(lambda: self.cluster.writes(at, token=self.token))
+        await self.call("DELETE", "/v1/kv/k", at=at)
+
     async def call(self, method, path, body=b"", *, at=None):
         """The JSON of a :meth:`response` that must succeed."""
         response = await self.response(method, path, body, at=at)

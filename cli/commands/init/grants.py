@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lictor.registry.model.acl import MANAGEMENT_ID
+from lictor.registry.model.acl import MANAGEMENT_ID, METRICS_POLICY
 
 from .inventory import Inventory, Token
 
-METRICS_POLICY: Final = "lictor-metrics"
 REPLICATION_POLICY: Final = "lictor-replication"
 POLICIES: Final = {
     METRICS_POLICY: (

@@ -188,17 +188,22 @@ def _download(agent: HTTPClient, file: BinaryIO) -> None:
 )
 @flag("-dry-run", BOOL, "Report what a restore would leave out, revive or refuse; change nothing.")
 @flag("-accept-loss", BOOL, "Import a Consul snapshot even if its losses could widen access.")
+@flag("-allow-other-cluster", BOOL, "Replace this cluster's own data with another cluster's.")
 @flag("-allow-other-datacenter", BOOL, "Restore a snapshot that another datacenter saved.")
 def restore(
     agent: HTTPClient,
     args: tuple[str, ...],
     dry_run: bool,
     accept_loss: bool,
+    allow_other_cluster: bool,
     allow_other_datacenter: bool,
 ) -> None:
     """Replaces the cluster state with a snapshot. Writes made since it was saved are lost.
 
     $ lictor snapshot restore backup.snap
+
+    It refuses another cluster's snapshot if this cluster has data that users
+    wrote. A rebuilt cluster has none.
 
     For a snapshot of Consul's, it lists the records that cannot be imported
     whole. If that could widen access, it changes nothing and exits with 1.
@@ -214,9 +219,12 @@ def restore(
         content = Path(path).read_bytes()
     except OSError as error:
         raise Failure(f"Error reading the snapshot: {open_error(error, path)}") from error
-    query = {losses.ACCEPT_LOSS: "true"} if accept_loss else {}
-    if allow_other_datacenter:
-        query[losses.OTHER_DATACENTER] = "true"
+    consents = {
+        losses.ACCEPT_LOSS: accept_loss,
+        losses.OTHER_CLUSTER: allow_other_cluster,
+        losses.OTHER_DATACENTER: allow_other_datacenter,
+    }
+    query = {name: "true" for name, is_given in consents.items() if is_given}
     report = losses.Report()
     with error_prefix("Error restoring snapshot"):
         # Also before an import: an older agent would drop intentions without refusing.

@@ -9,9 +9,9 @@ from uuid import NAMESPACE_URL, uuid5
 
 from lictor.client.errors import NotFound, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.acl import CHART_DESCRIPTION
 from lictor.registry.model.host_api import InvitationInfo, NewInvitation
 
-OWNED: Final = "Kept by the Helm chart"
 INVITATIONS: Final = "/v1/lictor/invitations"
 RENEW_BEFORE: Final = 15 * 24 * 3600
 """An invitation is replaced when it has this many seconds left, which is half of its lifetime."""
@@ -31,9 +31,13 @@ def ensure_token(cluster: HTTPClient, name: str, rules: str) -> bytes:
     policy = _read(cluster, f"policy/name/{name}")
     if policy.get("Rules") != rules:
         path = f"/v1/acl/policy/{policy['ID']}" if policy else "/v1/acl/policy"
-        cluster.put(path, body={"Name": name, "Description": OWNED, "Rules": rules})
+        cluster.put(path, body={"Name": name, "Description": CHART_DESCRIPTION, "Rules": rules})
     if name not in [link["Name"] for link in token.get("Policies") or ()]:
-        body = {"AccessorID": accessor, "Description": OWNED, "Policies": [{"Name": name}]}
+        body = {
+            "AccessorID": accessor,
+            "Description": CHART_DESCRIPTION,
+            "Policies": [{"Name": name}],
+        }
         path = f"/v1/acl/token/{accessor}" if token else "/v1/acl/token"
         token = cluster.put(path, body=body).value()
     return str(token["SecretID"]).encode()
@@ -51,10 +55,10 @@ def ensure_login(
     for rule in cluster.get("/v1/acl/binding-rules", {"authmethod": name}).value():
         if (found := {key: rule.get(key) for key in ("Selector", "BindName")}) in missing:
             missing.remove(found)
-        elif rule.get("Description") == OWNED:
+        elif rule.get("Description") == CHART_DESCRIPTION:
             cluster.delete(f"/v1/acl/binding-rule/{rule['ID']}")
     for each in missing:
-        body = {**each, "AuthMethod": name, "BindType": "service", "Description": OWNED}
+        body = {**each, "AuthMethod": name, "BindType": "service", "Description": CHART_DESCRIPTION}
         cluster.put("/v1/acl/binding-rule", body=body)
 
 

@@ -1,4 +1,4 @@
-"""Operator requests about Raft peers, autopilot, gossip keys, the quota and the format."""
+"""Operator requests about Raft peers, autopilot, gossip keys, quota, format and restores."""
 
 from __future__ import annotations
 
@@ -232,6 +232,19 @@ class ReadQuota(OperatorRequest, frozen=True, tag="ReadQuota"):
 
     with_owners: bool = False
     """List the large owners also if the state is far from its quota, which takes a scan."""
+
+
+class CheckRestore(OperatorRequest, frozen=True, tag="CheckRestore"):
+    """Ask why a snapshot with this metadata would be refused as another cluster's."""
+
+    result = str
+    since_rpc = 16
+
+    snapshot_id: str
+    datacenter: str
+    cluster_id: str
+    servers: tuple[str, ...]
+    """The Raft IDs of its servers."""
 
 
 class ReadFormat(OperatorRequest, frozen=True, tag="ReadFormat"):

@@ -10,6 +10,7 @@ from .base import OperatorRequest
 from .cluster import (
     ChangeFormat,
     ChangeKeyrings,
+    CheckRestore,
     ListKeyrings,
     ListPeers,
     ReadFormat,
@@ -78,6 +79,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReadQuota
     | ReadFormat
     | ChangeFormat
+    | CheckRestore
     | ReportAudit
     | BootstrapToken
     | LogIn

@@ -37,6 +37,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .bootstrap_entries import BootstrapEntries
 from .coordinates import CoordinateBatcher, CoordinateLimits
 from .features import FeatureRoutine
+from .former_ids import FormerIDRecorder
 from .history import HistoryRoutine
 from .session_ttl import SessionExpiry
 from .stopped_syncs import StoppedSyncs
@@ -136,6 +137,7 @@ class LeaderLoop:
         routines = (
             self.history,
             features,
+            FormerIDRecorder(machine, runtime.clock, submit, lambda: snapshots.recovered_from),
             StoppedSyncs(machine, runtime.clock, submit),
             TombstoneReaper(machine, runtime.clock, submit),
             self._sessions,

@@ -47,6 +47,7 @@ from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
 from lictor.registry.server.operations.promotion import PromotionEndpoint
 from lictor.registry.server.operations.quota import QuotaEndpoint
 from lictor.registry.server.operations.rotation import RotationEndpoint
+from lictor.registry.server.operations.snapshots import SnapshotEndpoint
 from lictor.registry.server.operations.taps import TapEndpoint
 from lictor.registry.server.operations.tokens import TokenEndpoint
 from lictor.registry.server.reconcile import Member
@@ -219,6 +220,7 @@ def assemble_server(
     leader.add_routine(formats)
     server.operations.register(formats)
     server.operations.register(QuotaEndpoint(replica.quota))
+    server.operations.register(SnapshotEndpoint(snapshots))
     server.operations.register(
         RotationEndpoint(
             replica,

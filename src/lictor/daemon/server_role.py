@@ -22,7 +22,7 @@ from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.cluster.cluster import ClusterParts
 from lictor.registry.cluster.host_records import ServerHostRecords
-from lictor.registry.cluster.peers_json import recover_from_peers
+from lictor.registry.cluster.peers_json import read_former_ids, recover_from_peers
 from lictor.registry.cluster.server_cluster import ServerCluster
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.errors import NoLeader
@@ -118,6 +118,8 @@ class ServerRole:
                 node_id=self._node_id,
                 address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
             )
+            former = read_former_ids(Path(config.data_dir), self._runtime.disk)
+            self.server.snapshots.recovered_from = former
         try:
             await self.server.start()
         except OriginalIsRunning as error:

@@ -98,7 +98,9 @@ def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(start_cluster, tmp_p
     client = new.add_client("client")
     client.launch()
     wait_for("the client to know the servers", lambda: put(client, "ready", "x"))
-    assert lictor(client, "snapshot", "restore", str(file)) == "Restored snapshot\n"
+    assert client.request("PUT", "/v1/snapshot", file.read_bytes()).status == 409
+    restored = lictor(client, "snapshot", "restore", "-allow-other-cluster", str(file))
+    assert restored == "Restored snapshot\n"
     for server in new.servers:
         answer = server.request("GET", "/v1/kv/of-the-new-one?consistent")
         assert answer.status == 404

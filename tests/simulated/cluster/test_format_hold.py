@@ -1,6 +1,7 @@
 """A held cluster writes nothing that the release before its upgrade could not read."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 from support.simulated_acl import MANAGED, ROOT
@@ -112,6 +113,28 @@ async def test_a_restore_never_changes_the_hold(cluster, monkeypatch):
     await upgrade(cluster)
     _, text = await cluster.request("s0", "PUT", "/v1/snapshot", archives[-1])
     assert b"lictor operator format release" in text
+
+
+@simulated()
+async def test_a_held_cluster_remembers_its_former_ids(cluster, monkeypatch):
+    await form_older(cluster, monkeypatch, version=13)
+    await change(cluster, Hold=True)
+    await upgrade(cluster)
+    assert await cluster.writes("s0", "orders")
+    archives = [await cluster.snapshot("s0")]
+    host = cluster.world.host("s0")
+    host.disk.write_atomic(Path("/data/raft/peers.json"), f'["{host.address}:8300"]'.encode())
+    await upgrade(cluster)
+    archives.append(await cluster.snapshot("s0"))
+    assert await status(cluster) == (13, True)
+
+    cluster.wipe("s0")
+    await form_older(cluster, monkeypatch, version=13)
+    await change(cluster, Hold=True)
+    await upgrade(cluster)
+    for archive in (*reversed(archives), *archives):
+        await cluster.call("s0", "PUT", "/v1/snapshot", archive)
+    assert await status(cluster) == (13, True)
 
 
 @simulated()

@@ -195,7 +195,7 @@ async def test_a_host_that_has_not_followed_a_rebuild(cluster, world, tmp_path):
     site = Managed(cluster, tmp_path / "new")
     site.folders.add(servers=["n0"])
     await site.start("n0")
-    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.until_writable("n0")
     await site.call("PUT", "/v1/snapshot", archive, at="n0")
     await eventually(lambda: cluster.writes("n0", token=site.token))
     await site.call("PUT", ADOPT, adoption(site.folders), at="n0")

@@ -55,7 +55,7 @@ async def new_server(site, directory=None):
         site = Managed(cluster, directory)
         site.folders.add(servers=["s0"])
     await site.start("s0")
-    await eventually(lambda: cluster.writes("s0", token=site.token))
+    await site.until_writable("s0")
     return site
 
 
@@ -155,7 +155,7 @@ async def test_lost_servers_start_until_a_host_has_followed_a_new_address(cluste
     site = Managed(cluster, tmp_path / "new")
     site.folders.add(servers=["n0"])
     await site.start("n0")
-    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.until_writable("n0")
     await site.call("PUT", "/v1/snapshot", archive, at="n0")
     await eventually(lambda: cluster.writes("n0", token=site.token))
     await site.call("PUT", ADOPT, adoption(site.folders), at="n0")
@@ -191,7 +191,7 @@ async def test_a_secondary_follows_a_primary_at_a_new_address(cluster, tmp_path,
     site = Managed(cluster, tmp_path / "new")
     site.folders.add(servers=["n0"])
     await site.start("n0")
-    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.until_writable("n0")
     await site.call("PUT", "/v1/snapshot", archive, at="n0")
     await eventually(lambda: cluster.writes("n0", token=site.token))
     await site.call("PUT", ADOPT, adoption(site.folders), at="n0")

@@ -72,6 +72,6 @@ async def test_rebuilt_servers_keep_their_management_token_through_the_restore(c
     rebuilt.folders.inventory = replace(rebuilt.folders.inventory, primary="dc2")
     rebuilt.folders.add(servers=["t0"], datacenter="dc2")
     await rebuilt.start("t0")
-    await eventually(lambda: cluster.writes("t0", token=rebuilt.token))
+    await rebuilt.until_writable("t0")
     await rebuilt.call("PUT", "/v1/snapshot", archive, at="t0")
     await eventually(lambda: cluster.writes("t0", token=rebuilt.token))

@@ -12,9 +12,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from support.simulated_acl import ROOT, form_with_acls, grant
 from support.simulated_cluster import simulated
 
-from lictor.cli.commands.init.grants import METRICS_POLICY, POLICIES
+from lictor.cli.commands.init.grants import POLICIES
 from lictor.connect.traffic.latency import FINE_BOUNDS
 from lictor.registry.limits.budget import is_offloaded
+from lictor.registry.model.acl import METRICS_POLICY
 
 TEAM = "aaaaaaaa-0000-0000-0000-00000000000e"
 TRAFFIC = "/v1/lictor/traffic"

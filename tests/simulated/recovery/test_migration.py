@@ -50,23 +50,24 @@ async def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent(clus
             return await cluster.put(name, "ours") == (200, b"true")
 
         await eventually(written)
+        restore, dry_run = (f"{path}?allow-other-cluster" for path in ("/v1/snapshot", DRY_RUN))
         restored_at, own = state.restored_at, await cluster.snapshot(name)
-        status, text = await cluster.request(name, "PUT", "/v1/snapshot", snapshot)
+        status, text = await cluster.request(name, "PUT", restore, snapshot)
         assert (status, text.count(b"\n"), b"accept-loss" in text) == (409, 4, True)
         assert b"\x1b" not in text
         for query, status in (("accept-loss=0", 409), ("accept-loss=x", 400), ("dry-run", 400)):
-            assert await cluster.status(name, "PUT", f"/v1/snapshot?{query}", snapshot) == status
+            assert await cluster.status(name, "PUT", f"{restore}&{query}", snapshot) == status
         assert await cluster.status(name, "PUT", DRY_RUN, snapshot[:-9]) == 500
         refused, accepted, clean = [
-            json.loads((await cluster.request(name, "PUT", DRY_RUN + query, body))[1])
-            for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
+            json.loads((await cluster.request(name, "PUT", dry_run + query, body))[1])
+            for query, body in (("", snapshot), ("&accept-loss", snapshot), ("", own))
         ]
         assert refused == {**accepted, "Refused": True}
         lists = ("Losses", "RevivedTokens", "Differences", "Interruptions")
         assert clean == {"Refused": False, "Mismatch": ""} | {name: [] for name in lists}
         assert (state.restored_at, list(state.kv.rows)[-1]) == (restored_at, "ours")
 
-        status, body = await cluster.request(name, "PUT", "/v1/snapshot?accept-loss", snapshot)
+        status, body = await cluster.request(name, "PUT", f"{restore}&accept-loss", snapshot)
         assert (status, json.loads(body)) == (200, accepted)
         assert await cluster.get(name, "/v1/kv/?keys") == ["b/c"]
         assert await cluster.get(name, CHECK) == {"Allowed": False}

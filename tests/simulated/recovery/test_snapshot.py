@@ -263,7 +263,7 @@ async def test_a_restore_wakes_a_watcher_even_at_the_same_index(cluster, world):
         for name in ("s0", "c")
     ]
     await asyncio.sleep(1.0)
-    assert await cluster.request("s0", "PUT", "/v1/snapshot", archive) == (200, b"")
+    await cluster.call("s0", "PUT", "/v1/snapshot?allow-other-cluster", archive)
     async with asyncio.timeout(10.0):
         for [entry] in await asyncio.gather(*waiting):
             assert (entry["ModifyIndex"], entry["Value"]) == (index, "dGhlaXJz")

@@ -115,7 +115,8 @@ async def old_server(incident):
         incident.world.host(name).disk.restore(None)
     for name in site.servers:
         await site.launch(name)
-    await restore_snapshot(incident, site.servers[0], saved, archive)
+    # The writer may reach the new servers first.
+    await restore_snapshot(incident, site.servers[0], saved, archive, "?allow-other-cluster")
     for name in site.servers:
         await site.set_agent_tokens(name)
     await incident.roles()
@@ -203,8 +204,8 @@ async def save_snapshot(incident):
     return began, (await incident.insist("s0", "management", "GET", "/v1/snapshot")).body
 
 
-async def restore_snapshot(incident, name, saved, archive):
-    await incident.insist(name, "management", "PUT", "/v1/snapshot", archive)
+async def restore_snapshot(incident, name, saved, archive, query=""):
+    await incident.insist(name, "management", "PUT", f"/v1/snapshot{query}", archive)
     incident.writer.discarded.append((saved, incident.world.now))
 
 

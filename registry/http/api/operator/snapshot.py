@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 from msgspec.structs import replace
 
-from lictor.registry.errors import Refused
+from lictor.error_codes import ErrorCode
+from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Empty, Reply, Stream
@@ -15,14 +17,17 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.operator.cluster import CheckRestore
 from lictor.registry.model.questions.acl import ListTokens
 from lictor.registry.model.questions.cluster import ReadAgentCA
 from lictor.registry.model.questions.mesh import ReadCARoots
+from lictor.registry.snapshots.archive import Meta
 from lictor.registry.snapshots.losses import (
     ACCEPT_LOSS,
+    OTHER_CLUSTER,
     OTHER_DATACENTER,
+    ForeignSnapshot,
     LossNotAccepted,
-    OtherDatacenter,
     Report,
     listed,
 )
@@ -39,6 +44,7 @@ route = RouteTable(
     "snapshot",
     {
         ACCEPT_LOSS: ("boolean", "Import a Consul snapshot even if losses could widen access."),
+        OTHER_CLUSTER: ("boolean", "Replace this cluster's own data with another cluster's."),
         OTHER_DATACENTER: ("boolean", "Restore a snapshot that another datacenter saved."),
     },
     namespaced=False,
@@ -63,7 +69,7 @@ async def save(request: Request) -> Stream[Annotated[bytes, ARCHIVE]]:
     acl="acl:write",
     streams_body=True,
     audit=AUDIT_DENIED,
-    query=(ACCEPT_LOSS, OTHER_DATACENTER),
+    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER),
     body=bytes,
 )
 async def restore(request: Request) -> Reply[Report | Empty]:
@@ -72,7 +78,7 @@ async def restore(request: Request) -> Reply[Report | Empty]:
         raise bad_request(f"Nothing was restored: a dry run is PUT {DRY_RUN}")
     try:
         report, headers = await _restore(request, dry_run=False)
-    except (LossNotAccepted, OtherDatacenter) as error:
+    except (LossNotAccepted, ForeignSnapshot) as error:
         raise StatusError(409, str(error)) from error
     return Reply.of(report, headers=headers) if report.losses else Reply(200, headers=headers)
 
@@ -84,7 +90,7 @@ async def restore(request: Request) -> Reply[Report | Empty]:
     streams_body=True,
     since="lictor",
     audit=NOT_AUDITED,
-    query=(ACCEPT_LOSS, OTHER_DATACENTER),
+    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER),
     body=bytes,
 )
 async def dry_run(request: Request) -> Reply[Report]:
@@ -104,6 +110,7 @@ def _is_set(request: Request, name: str) -> bool:
 async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str, str]]:
     check_datacenter(request.query, request.config.datacenter)
     data_dir = request.config.data_dir
+    allow_other_cluster = _is_set(request, OTHER_CLUSTER)
     operation = Restore(
         request.context.runtime,
         directory=Path(data_dir) if data_dir else None,
@@ -111,10 +118,14 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
         datacenter=None if _is_set(request, OTHER_DATACENTER) else request.config.datacenter,
         dry_run=dry_run,
         wildcard_rules=request.agent.wildcard_rules(request.config.datacenter),
+        ask_leader=None if allow_other_cluster else partial(_leader_refusal, request),
     )
     assert request.chunks is not None
     left_out = await operation.run(
-        request.chunks, lambda chunks: request.server.restore_snapshot(chunks, request.origin)
+        request.chunks,
+        lambda chunks: request.server.restore_snapshot(
+            chunks, request.origin, allow_other_cluster=allow_other_cluster
+        ),
     )
     report = operation.report
     for setting in operation.required_settings:
@@ -127,6 +138,19 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
             revived = tuple(it for it in revived if it.accessor_id not in operation.host_accessors)
         report = replace(report, revived_tokens=revived)
     return report, {LEFT_OUT: listed(left_out)} if left_out else {}
+
+
+async def _leader_refusal(request: Request, meta: Meta) -> str:
+    servers = tuple(peer.id for peer in meta.configuration.servers) if meta.configuration else ()
+    try:
+        reason: str = await request.server.operate(
+            CheckRestore(meta.id, meta.datacenter, meta.cluster_id, servers)
+        )
+    except RegistryError as error:
+        if error.code is not ErrorCode.OLDER_SERVER:
+            raise
+        return ""
+    return reason
 
 
 async def _is_enabled(request: Request, setting: str, *, dry_run: bool) -> bool:
