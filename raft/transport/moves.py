@@ -7,40 +7,42 @@ Invariants
     A1  A member keeps its address while it answers there, unless the configuration has the other.
     A2  A member that the configuration has at another address takes no part while a peer refuses
         it. Another peer may have admitted it only because that one cannot reach the original.
-    A3  A clone that ran beside its original has an outdated log. It is refused for as long as it
-        keeps asking, also while the original is down.
+    A3  A clone that ran beside its original has an outdated log. It takes no part until its process
+        ends, also while the original is down. Only the clone remembers that: to its peers, the
+        next process at that address would look the same, and that one may have the true data.
+    A4  A member at the address that its own configuration has is never a clone for good. It may be
+        an original whose place a clone has taken, so it keeps asking.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Final
+
+import structlog
 
 from lictor.raft.membership import Configuration
 
 from .dialer import Found
 from .handshake import NOT_MOVED
 
+log = structlog.get_logger("raft")
+
 CLONE_PROOF: Final = 1.0
 """Seconds that a member must be seen at two addresses before the second counts as a clone.
 
 A restart can overlap with the old process for a moment.
 """
-CLONE_MEMORY: Final = 60.0
-"""Seconds without a connection attempt after which a clone counts as stopped."""
+
+IS_CLONE: Final = f"{NOT_MOVED}: the server at this address is a copy"
+"""What a clone tells the peers that connect to it."""
 
 Probe = Callable[[int, str, str], Awaitable[Found]]
 """A function that checks whether a member is at an address; see :meth:`.dialer.Dialer.probe`."""
 
 
-@dataclass(slots=True)
-class _Rival:
-    """A second address that used a member's ID while the member still answered at its known one."""
-
-    since: float
-    claimed_at: float
-    is_clone: bool = False
+def _also_runs_at(address: str) -> str:
+    return f"{NOT_MOVED}: it also runs at {address}; stop the server that is the copy"
 
 
 class Moves:
@@ -59,9 +61,10 @@ class Moves:
         self._configuration = configuration
         self._address_of = address_of
         self._probe = probe
-        self._rivals: dict[tuple[int, str], _Rival] = {}
-        self._former: dict[int, str] = {}
-        """The address that each member has moved from, where a clone's original may return."""
+        self._beside_original_since: float | None = None
+        """When a peer first found this member at its configured address too."""
+        self.is_clone = False
+        """Whether this process has run beside its original (A3)."""
         self.refused_by: set[int] = set()
         """The peers that know this member at another address, and refuse its present address."""
 
@@ -69,32 +72,33 @@ class Moves:
         """Whether this member must stay out of Raft, because a peer refuses its ``address``."""
         configuration = self._configuration()
         is_refused = not self.refused_by.isdisjoint(configuration.members)
-        return is_refused and configuration.address(self._own()) != address  # A2
+        return self.is_clone or (is_refused and configuration.address(self._own()) != address)  # A2
+
+    def note_refusal(self, peer: int, reason: str) -> None:
+        """Record that the handshake with ``peer`` failed over an address, for ``reason``."""
+        if reason.endswith(IS_CLONE):
+            return  # this is about the peer
+        self.refused_by.add(peer)
+        configured = self._configuration().address(self._own())
+        if self.is_clone or not configured or not reason.endswith(_also_runs_at(configured)):  # A4
+            return
+        if self._beside_original_since is None:
+            self._beside_original_since = self._now()
+        if self._now() - self._beside_original_since >= CLONE_PROOF:
+            self.is_clone = True
+            log.error("this server is a copy, and stays out of raft", original=configured)
+
+    def note_welcome(self, peer: int) -> None:
+        """Record that ``peer`` has accepted this member's address."""
+        if not self.is_clone:
+            self.refused_by.discard(peer)
+        if not self.refused_by:
+            self._beside_original_since = None
 
     async def refusal(self, member: int, claimed: str) -> str:
         """The reason to refuse ``member`` at the new address ``claimed``; empty to accept it."""
         configuration, held = self._configuration(), self._address_of(member)
         if not held or claimed in (held, configuration.address(member)):
             return ""
-        if self._is_clone(member, claimed):  # A3
-            return f"{NOT_MOVED}: this server is a copy of the one at {held}; stop it"
-        if await self._probe(member, held, claimed) is Found.MEMBER:  # A1
-            self._note_rival(member, claimed)
-            return f"{NOT_MOVED}: it also runs at {held}; stop the server that is the copy"
-        self._former[member] = held
-        return ""
-
-    def _is_clone(self, member: int, claimed: str) -> bool:
-        now = self._now()
-        self._rivals = {
-            key: it for key, it in self._rivals.items() if now - it.claimed_at < CLONE_MEMORY
-        }
-        if rival := self._rivals.get((member, claimed)):
-            rival.claimed_at = now
-        return rival is not None and rival.is_clone
-
-    def _note_rival(self, member: int, claimed: str) -> None:
-        if claimed != self._former.get(member):
-            now = self._now()
-            rival = self._rivals.setdefault((member, claimed), _Rival(now, now))
-            rival.is_clone = now - rival.since >= CLONE_PROOF
+        is_running = await self._probe(member, held, claimed) is Found.MEMBER  # A1
+        return _also_runs_at(held) if is_running else ""

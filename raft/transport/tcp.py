@@ -44,7 +44,7 @@ from .frames import (
 )
 from .handshake import Handshake, Rejected
 from .interfaces import ClusterMember, ConfiguredMember, Receiver
-from .moves import Moves
+from .moves import IS_CLONE, Moves
 from .send_queue import SendQueue
 from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
 from .stream import Frames, Stream
@@ -303,18 +303,18 @@ class PeerTransport:
         """A stream to ``peer`` with a completed handshake, or None."""
         receiver = self._receiver
         address = receiver.address_of(peer) if receiver is not None else None
-        if receiver is None or address is None:
+        if receiver is None or address is None or self._moves.is_clone:
             return None
         opening = self._handshake.open(sender=receiver.node_id, to=peer, address=self._address)
         try:
             stream = await self._dialer.open(address, opening, lost, on_frames)
         except Rejected as error:
             if error.reason is Reason.WRONG_IDENTITY:
-                self._moves.refused_by.add(peer)
+                self._moves.note_refusal(peer, str(error))
             return None
         except OSError:
             return None
-        self._moves.refused_by.discard(peer)
+        self._moves.note_welcome(peer)
         if opening.version > 1 and self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
         return stream
@@ -366,6 +366,8 @@ class PeerTransport:
         if not isinstance(answer, Welcome):
             stream.send(control_frame(answer))
             return
+        if self._moves.is_clone:  # also a probe, or the peer would follow this member here
+            raise Rejected(Reason.WRONG_IDENTITY, IS_CLONE)
         if not hello.sender and hello.address.startswith(PROBE):
             is_own = hello.address == PROBE + self._address
             stream.send(control_frame(Refused(OWN_ADDRESS) if is_own else answer))

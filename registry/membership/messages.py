@@ -82,6 +82,10 @@ class Ack(msgspec.Struct, frozen=True, rename="pascal"):
 
     seq_no: UInt32 = 0
     payload: bytes = b""
+    process: bytes = b""
+    """Differs after each restart. Only Lictor sends it, and only to a check of its address."""
+
+    omitted_when_empty: ClassVar[tuple[str, ...]] = ("process",)
 
 
 class Nack(msgspec.Struct, frozen=True, rename="pascal"):

@@ -15,7 +15,8 @@ MAX_LAG: Final = 2.0
 """A server that lags behind the leader by more than this many seconds is not ready."""
 AWAITS_REMOVAL: Final = "the dead server that it replaces is still a voter"
 IS_COPY: Final = (
-    "it is a copy of a server that runs at another address; stop it, and empty its data"
+    "a server with its node ID has answered at another address; stop the one that is the copy; "
+    "if the other server is gone for good, restart this one"
 )
 AWAITS_VOTERS: Final = (
     "it knows no leader, and a server's new address counts only once the others have agreed to it; "

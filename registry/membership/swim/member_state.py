@@ -130,7 +130,7 @@ class MemberStates:
             raise MalformedMessage("refused")
         last = self._delegate.forgotten(alive.node)
         if last and last.address != address and self._delegate.is_same_node(last.meta, alive.meta):
-            peer, last.changed = last, now  # the message may be older than that entry
+            peer, last.needed = last, now  # the message may be older than that entry
         self._peers.add(peer)
         return peer
 
@@ -244,6 +244,7 @@ class MemberStates:
         self._outbox.note(Occurrence.DEAD)
         peer.state, peer.changed = state, now
         self._delegate.departed(peer, now=now)
+        self.moves.note_departure(peer, now)
 
 
 def check_alive(alive: Alive) -> None:

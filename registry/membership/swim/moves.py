@@ -7,8 +7,11 @@ Invariants
     M1  A member keeps its address while it answers there, directly or through other members.
     M2  A claim with no higher incarnation counts only if the member answers at the claimed address.
     M3  The local member outbids a claim on its name once, so that two clones do not compete.
-    M4  An address that answered beside the member's own is a clone's. Like another node, a clone
-        gets the name only once the name is free, not while the original pauses or restarts.
+    M4  A process that answered beside the member is a clone. Like another node, a clone gets the
+        name only once the name is free, not while the original pauses or restarts. The next
+        process at its address is judged anew.
+    M5  A refused process may be the original. So when the member has failed, its rivals are checked
+        again, without waiting for gossip to repeat their claims.
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from lictor.registry.membership.addresses import Address
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.errors import MalformedMessage
@@ -25,7 +30,7 @@ from lictor.registry.membership.messages import Alive
 from lictor.registry.membership.timers import Timers
 
 from .outbox import Outbox
-from .peers import MAX_INCARNATION, Peer, Peers
+from .peers import MAX_INCARNATION, Peer, Peers, Rival
 from .prober import AddressCheck, Prober
 
 MIN_CHECK_TIME: Final = 1.0
@@ -34,8 +39,8 @@ MIN_CHECK_TIME: Final = 1.0
 A longer ``probe_timeout`` applies instead.
 """
 
-MAX_CLONES: Final = 4
-"""The most clone addresses that are remembered for one member."""
+MAX_RIVALS: Final = 4
+"""The most refused processes that are remembered for one member."""
 MAX_CLAIMS: Final = 1024
 """The most claims of a new address that are checked at the same time."""
 
@@ -80,6 +85,7 @@ class Moves:
     ) -> None:
         self._is_name_free = is_name_free
         self._check_time = max(MIN_CHECK_TIME, config.probe_timeout)
+        self._reclaim_time = config.dead_node_reclaim_time
         self._own = own
         self._peers = peers
         self._outbox = outbox
@@ -118,6 +124,21 @@ class Moves:
             peer.relayed_claim = alive.incarnation  # the others check it at the same time
             self._outbox.broadcast(peer.name, alive)
 
+    def note_departure(self, peer: Peer, now: float) -> None:
+        """Check the rivals of ``peer``, which is gone: now, and when its name is free (M5)."""
+        if peer.rivals:
+            peer.needed = now + self._reclaim_time
+            for delay in (0.0, self._reclaim_time):
+                self._timers.at(now + delay, partial(self._check_rivals, peer, peer.changed))
+
+    def _check_rivals(self, peer: Peer, gone_since: float, now: float) -> None:
+        if peer.changed != gone_since or self._peers.by_name.get(peer.name) is not peer:
+            return
+        for rival in peer.rivals[: MAX_CLAIMS - len(self._claims)]:
+            # with no higher incarnation, the claim counts only if the rival answers (M2)
+            incarnation = min(rival.alive.incarnation, peer.incarnation)
+            self.claim(peer, replace(rival.alive, incarnation=incarnation), rival.address, now)
+
     def _conclude(self, peer: Peer, address: Address, now: float) -> None:
         claim = self._claims.pop((peer.name, address))
         if claim.held is None:
@@ -127,16 +148,21 @@ class Moves:
             return  # it was forgotten or has moved meanwhile
         if not claim.claimed.is_answered and claim.alive.incarnation <= peer.incarnation:
             return  # M2
-        is_new = address not in (*peer.clones, peer.former)
-        if is_new and claim.held.is_answered and claim.claimed.is_answered:
-            peer.clones = (address, *peer.clones)[:MAX_CLONES]
-            self._outbox.broadcast(peer.name, claim.alive)  # so that every member finds the clone
-        is_clone = address in peer.clones and not self._is_name_free(peer, now)  # M4
+        process = claim.claimed.process
+        others = tuple(rival for rival in peer.rivals if rival.address != address)
+        was_refused = any(
+            rival.address == address and process in (rival.process, b"") for rival in peer.rivals
+        )
+        may_be_clone = address != peer.former
+        if claim.held.is_answered and claim.claimed.is_answered:
+            peer.rivals = (Rival(address, process, claim.alive), *others)[:MAX_RIVALS]
+            if may_be_clone and not was_refused:  # so that every member finds the clone
+                self._outbox.broadcast(peer.name, claim.alive)
+        is_clone = was_refused and may_be_clone and not self._is_name_free(peer, now)  # M4
         if claim.held.is_answered or is_clone:  # M1
             self._listener.conflicted(peer, address, now=now)
         else:
-            peer.clones = tuple(each for each in peer.clones if each != address)
-            peer.former = peer.address
+            peer.rivals, peer.former = others, peer.address
             self._accept(peer, claim.alive, address, now)
 
     def _conclude_own(self, claim: _Claim, now: float) -> None:

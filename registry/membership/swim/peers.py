@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from math import inf
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 from lictor.registry.membership import addresses
 from lictor.registry.membership.addresses import Address
-from lictor.registry.membership.messages import MemberState, State
+from lictor.registry.membership.messages import Alive, MemberState, State
 from lictor.registry.membership.timers import Timer
 
 from .suspicion import Suspicion
@@ -25,6 +26,16 @@ MAX_INCARNATION: Final = 0xFFFF_FFFF
 
 VERSIONS: Final = 6
 """Length of the version vector: min, max and current of both protocol layers."""
+
+
+class Rival(NamedTuple):
+    """A process that has answered under a member's name at another address, beside the member."""
+
+    address: Address
+    process: bytes
+    """From its ack; empty if it runs a release that does not say."""
+    alive: Alive
+    """The message with which it claimed the name."""
 
 
 @dataclass(slots=True)
@@ -44,8 +55,10 @@ class Peer:
     """The suspicion timer, which declares it dead."""
     relayed_claim: int = 0
     """The incarnation of the newest claim of another address that was passed on."""
-    clones: tuple[Address, ...] = ()
-    """The addresses at which it has answered at the same time as at its own."""
+    rivals: tuple[Rival, ...] = ()
+    """The processes that were refused its name, the latest first."""
+    needed: float = -inf
+    """When a claim on its name last needs this entry. The entry's removal waits for that."""
     former: Address | None = None
     """The address that it has moved from. An original may return there."""
 
@@ -116,7 +129,8 @@ class Peers:
 
     def _reset_probe_order(self, forget_before: float) -> None:
         for name, peer in list(self.by_name.items()):
-            if peer.gone and name != self._own_name and peer.changed < forget_before:
+            is_old = max(peer.changed, peer.needed) < forget_before
+            if peer.gone and name != self._own_name and is_old:
                 del self.by_name[name]
         self._probe_order = list(self.by_name)  # P1
         self._rng.shuffle(self._probe_order)

@@ -5,6 +5,7 @@ Source: SWIM, section 3.1; Lifeguard (Dadgar, Phillips, Currey 2018) for nacks a
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -75,9 +76,12 @@ class AddressCheck:
     is_answered: bool = False
     is_elsewhere: bool = False
     """Whether it has answered that it advertises another address. Its host may have both."""
+    process: bytes = b""
+    """Identifies the process that has answered; empty if the ack did not say."""
 
-    def take(self, payload: bytes) -> None:
+    def take(self, payload: bytes, process: bytes = b"") -> None:
         """Record an ack."""
+        self.process = process or self.process
         self.is_elsewhere |= payload.startswith(LOCATED) and payload != _located(self.address)
         self.is_answered = not self.is_elsewhere
 
@@ -251,7 +255,7 @@ class Prober:
                 self._acked(probe.name, now - probe.sent, ack.payload)
             return
         if ack.seq_no in self._checks:
-            self._checks[ack.seq_no].take(ack.payload)
+            self._checks[ack.seq_no].take(ack.payload, ack.process)
             return
         relayed = self._relayed.pop(ack.seq_no, None)
         if relayed is None:
@@ -271,11 +275,13 @@ class Prober:
             self._outbox.effects.append(Dropped("ping for another"))
             return
         if ping.source_addr and not ping.source_node:
-            payload = _located(self._own.address)
+            alive_since = struct.pack(">d", self._own.changed)  # no two processes start at once
+            ack = Ack(ping.seq_no, _located(self._own.address), process=alive_since)
         else:
+            ack = Ack(ping.seq_no, payload)
             self.reachability.probed_at = now
         peer = self._peers.by_name.get(ping.source_node)
-        self._outbox.send(source, Ack(ping.seq_no, payload), peer=peer)
+        self._outbox.send(source, ack, peer=peer)
 
     def receive_indirect_ping(self, request: IndirectPing, source: Address, *, now: float) -> None:
         """Probe a member on behalf of the sender."""

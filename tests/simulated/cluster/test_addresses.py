@@ -281,6 +281,73 @@ async def test_a_refused_clone_stays_out_while_the_original_is_away(cluster, wor
     assert not await cluster.is_ready("copy")
 
 
+@pytest.mark.parametrize("name", ["s1", "c"])
+@pytest.mark.parametrize("stop", ["shutdown", "crash"])
+@simulated(3)
+async def test_an_original_may_move_to_the_address_of_its_refused_clone(cluster, world, name, stop):
+    await add_clients(cluster, "c")
+    await cluster.clone(name, "copy")
+    await asyncio.sleep(8.0)
+    for each in ("copy", name) if stop == "shutdown" else ():
+        await cluster.stop(each)
+    cluster.crash("copy", name)
+    await cluster.move(name, world.readdress("copy"))
+    await asyncio.gather(until_followed(cluster, name), cluster.until_ready(within=FOLLOWS_WITHIN))
+    cluster.crash("s0")
+    await eventually(lambda: cluster.writes(name), within=10.0)
+
+
+@simulated(3)
+async def test_a_refused_clone_stays_out_when_the_other_servers_restart(cluster, world):
+    await cluster.until_ready()
+    await cluster.clone("s1", "copy")
+    await asyncio.sleep(8.0)
+    world.pause("s1")
+    for name in ("s0", "s2"):
+        await cluster.restart(name)
+    await asyncio.sleep(90.0)
+    for name in ("s0", "s2"):
+        raft, member = cluster.servers[name].raft, cluster.servers["s1"].raft.node_id
+        assert raft.address_of(member) == f"{world.host('s1').address}:8300"
+    world.resume("s1")
+
+
+@pytest.mark.parametrize("seed", range(1, 4))
+@pytest.mark.parametrize("restarts", ["before", "after"])
+@simulated(3)
+async def test_an_original_is_back_30_s_after_its_clone_has_failed(cluster, world, restarts, seed):
+    """The other servers have restarted, and so do not know that the original was there first."""
+    await cluster.until_ready()
+    leader, name = await cluster.leader(), await cluster.follower()
+    (other,) = set(cluster.names) - {leader, name}
+    world.host("copy").disk.restore(world.host(name).disk.backup())
+    cluster.crash(other)
+    await asyncio.sleep(4.0)
+    world.pause(name)
+    cluster.crash(leader)
+    await cluster.start(other)
+    await cluster.start("copy", node_name=name)
+    await cluster.move(leader)
+    await cluster.until_ready(leader, other, "copy")
+    assert await cluster.writes("copy")
+    for each in (leader, other) if restarts == "after" else ():
+        await cluster.restart(each)
+        await cluster.until_ready(each)
+    world.resume(name)
+    await asyncio.sleep(5.0)
+    await cluster.status(name, "PUT", f"/v1/agent/join/{world.host(other).address}")
+    await asyncio.sleep(5.0)
+
+    cluster.crash("copy")
+    pools = [cluster.agents[each].cluster.pool for each in (leader, other)]
+    await eventually(lambda: all(pool.member(name).status.name != "ALIVE" for pool in pools))
+    await until_followed(cluster, name, within=30.0 + FOLLOWS_WITHIN)
+    await cluster.until_ready(within=FOLLOWS_WITHIN)
+    cluster.crash(other)
+    await eventually(lambda: cluster.writes(name, "later"), within=10.0)
+    assert await cluster.get(name, "/v1/kv/k?raw") == 1
+
+
 @simulated(3)
 async def test_only_one_votes_when_the_original_of_a_clone_returns(cluster, world):
     await cluster.until_ready()
