@@ -18,6 +18,7 @@ from pathlib import Path
 
 from lictor.connect.envoy.launch import packaged_binary
 from support import processes
+from support.command_lines import last_wins
 from support.polling import wait_for
 from support.processes import MESH, Agent, free_port
 from support.sidecars import TIMEOUT, Sidecar
@@ -66,14 +67,15 @@ class Envoy(Sidecar):
 
     def launch(self):
         environment = {**os.environ, "PYTHONSAFEPATH": "1", "CONSUL_HTTP_TOKEN": self.token}
-        command = [
-            *(*self.command, "connect", "envoy", f"-http-addr={self.agent.address}"),
+        words = [
+            *("connect", "envoy", f"-http-addr={self.agent.address}"),
             *(f"-admin-bind=127.0.0.1:{self.admin}", f"-envoy-binary={packaged_binary()}"),
             *self.arguments,
             *("--", "--concurrency", str(self.threads), "-l", "warn"),
             *("--file-flush-interval-msec", "50"),
             *(("--drain-time-s", str(self.drain_time)) if self.drain_time else ()),
         ]
+        command = [*self.command, *last_wins(words)]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment

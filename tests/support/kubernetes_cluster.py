@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing, suppress
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from support.command_lines import last_wins
 from support.processes import free_port, lictor_command, peers
 
 from .kubernetes_objects import ROOT, write_kubeconfig
@@ -202,15 +203,18 @@ class KubernetesCluster:
         }
         port = free_port()
         (self.directory / "acl-token").write_text(token)
-        sync = self._run(
-            f"sync-{len(self.syncs)}",
-            *lictor_command(),
+        words = [
             *container["command"][1:],
             *container["args"],
             f"-kubeconfig={self.directory}/sync",
             f"-token-file={self.directory}/acl-token",
             f"-listen=127.0.0.1:{port}",
             *flags,
+        ]
+        sync = self._run(
+            f"sync-{len(self.syncs)}",
+            *lictor_command(),
+            *last_wins(words),
             environment=environment | {"CONSUL_HTTP_ADDR": address},
         )
         sync.port = port

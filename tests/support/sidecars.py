@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from support.command_lines import last_wins
 from support.polling import attempts, wait_for
 from support.processes import Agent, ProcessFailed, free_port, lictor_command
 
@@ -153,10 +154,10 @@ class Sidecar:
         environment = {**os.environ, "PYTHONSAFEPATH": "1"}
         if self.token:
             environment["CONSUL_HTTP_TOKEN"] = self.token
+        words = ["connect", self.subcommand, f"-http-addr={self.agent.address}", *more]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.command, "connect", self.subcommand, f"-http-addr={self.agent.address}",
-                 *more, *self.arguments],
+                [*self.command, *last_wins([*words, *self.arguments])],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
             )  # fmt: skip
         return self

@@ -5,6 +5,7 @@ import os
 import signal
 from contextlib import closing
 
+from support.command_lines import last_wins
 from support.processes import free_port, lictor_command
 
 from .kubernetes_cluster import Process
@@ -31,11 +32,11 @@ class SyncProcess(Process):
         self.replace("acl-token", acl_token)
         self.replace("kube-token", kube_token)
         config = write_kubeconfig(folder / "config", kube.url, {"tokenFile": "kube-token"}, ca_file)
-        command = [*lictor_command(), "sync", "kubernetes", f"-kubeconfig={config}"]
-        command += [f"-token-file={folder}/acl-token", f"-listen=127.0.0.1:{self.port}", *flags]
+        words = ["sync", "kubernetes", f"-kubeconfig={config}"]
+        words += [f"-token-file={folder}/acl-token", f"-listen=127.0.0.1:{self.port}", *flags]
         ours = ("CONSUL_", "LICTOR_", "KUBE")
         environment = {name: it for name, it in os.environ.items() if not name.startswith(ours)}
-        super().__init__(command, folder / "sync.log", environment)
+        super().__init__([*lictor_command(), *last_wins(words)], folder / "sync.log", environment)
 
     def __enter__(self):
         return self
