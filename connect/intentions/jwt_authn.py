@@ -270,8 +270,12 @@ def _check_registered(claims: Mapping[str, Any], provider: JWTProvider, now: flo
     skew = provider.clock_skew_seconds or DEFAULT_CLOCK_SKEW
     if now + skew < claims.get("nbf", now):
         raise InvalidToken("the token is not valid yet (nbf)")
-    if now - skew > claims.get("exp", now):
+    if "exp" not in claims:
+        raise InvalidToken("the token never expires (exp)")
+    if now - skew > claims["exp"]:
         raise InvalidToken("the token has expired (exp)")
+    if not provider.audiences and "aud" in claims:
+        raise InvalidToken("the token has an audience (aud), and the provider has no Audiences")
     if provider.audiences and not any(_has(claims.get("aud"), one) for one in provider.audiences):
         raise InvalidToken("the token is for another audience (aud)")
 

@@ -209,7 +209,7 @@ class JWTProvider(Entry, frozen=True, kw_only=True, tag="jwt-provider"):
     issuer: str = ""
     """What the claim ``iss`` must equal. Default: not checked."""
     audiences: tuple[str, ...] = ()
-    """The claim ``aud`` must contain one of these. Default: not checked."""
+    """The claim ``aud`` must contain one of these. If empty, a token with ``aud`` is refused."""
     locations: tuple[Location, ...] = ()
     """Where requests carry the token. Default: a bearer token in ``Authorization``, or
     ``?access_token``.

@@ -5,7 +5,7 @@ Pure: rules in, a :class:`Verdict` out. The API, the CLI and proxies all call :f
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol, TypeVar
 
@@ -39,7 +39,7 @@ class Rule(Protocol):
 
     @property
     def jwt(self) -> JWTRequirement | None:
-        """Required of every request that the rule allows."""
+        """The requirement of the rule's entry, which also covers the sources that it omits."""
 
     @property
     def source_ns(self) -> str:
@@ -51,6 +51,34 @@ class Rule(Protocol):
 
 
 RuleT = TypeVar("RuleT", bound=Rule)
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """What one source may do at one destination. Both data planes enforce exactly this."""
+
+    rule: Rule | None
+    """The most specific intention for the call; ``None`` if there is none."""
+    allows_rest: bool
+    """Whether a request that none of ``permissions`` matches is allowed."""
+    permissions: tuple[Permission, ...] = ()
+    """The permissions of ``rule``, then those of wildcard intentions that restrict the rest."""
+    jwt: tuple[JWTRequirement, ...] = ()
+    """Required of every request."""
+    rest_jwt: tuple[JWTRequirement, ...] = ()
+    """Also required of a request that none of ``permissions`` matches."""
+    rest_reason: str = ""
+    """With ``permissions``: what decides on such a request, in words."""
+
+    @property
+    def allows_connections(self) -> bool:
+        """Whether everything is allowed, so that no request needs to be seen."""
+        return self.allows_rest and not (self.permissions or self.jwt)
+
+    @property
+    def allows_any(self) -> bool:
+        """Whether some request could be allowed."""
+        return self.allows_rest or any(each.action == "allow" for each in self.permissions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,14 +100,27 @@ class Verdict:
     """Whether there was no request to match those against."""
     jwt_refusal: str = ""
     """Why a required JWT is not accepted, if that is what denies."""
+    access: Access = Access(None, allows_rest=False)
+    """All that the source may do at the destination."""
+    matched: Permission | None = None
+    """The deciding HTTP permission, of the rule or of a wildcard intention."""
+
+    @property
+    def requirements(self) -> tuple[JWTRequirement, ...]:
+        """The JWT requirements that the request must meet to be allowed."""
+        if self.matched is None:
+            return self.access.jwt + self.access.rest_jwt
+        return (*self.access.jwt, self.matched.jwt) if self.matched.jwt else self.access.jwt
 
     @property
     def reason(self) -> str:
         """The decision in words."""
         word = "allows" if self.allowed else "denies"
         if self.rule is None:
+            if self.jwt_refusal:
+                return f"no intention matches, and the entry requires a JWT: {self.jwt_refusal}"
             return f"no intention matches; the default policy {word} it"
-        what = f"{source_of(self.rule)} => {destination_of(self.rule)}"
+        what = _ends(self.rule)
         if self.jwt_refusal:
             return f"{what} requires a JWT: {self.jwt_refusal}"
         if not self.rule.permissions:
@@ -88,7 +129,13 @@ class Verdict:
             return f"{what} {word} it by its HTTP permission {self.permission + 1}"
         if self.blind:
             return f"{what} has HTTP permissions, which a connection alone cannot satisfy"
-        return f"{what} has no HTTP permission for it; the default policy {word} it"
+        if self.matched is not None:
+            return f"{what} has no HTTP permission for it; one of a wildcard intention {word} it"
+        return f"{what} has no HTTP permission for it; {self.access.rest_reason}"
+
+
+def _ends(rule: Rule) -> str:
+    return f"{source_of(rule)} => {destination_of(rule)}"
 
 
 def qualified(name: str, namespace: str) -> str:
@@ -180,24 +227,71 @@ def decide(
 ) -> Verdict:
     """Authorize a connection, or ``request``, from ``source`` to ``destination``.
 
-    One rule decides; rules are never merged. A rule with HTTP permissions denies a bare connection.
-    For a request its first matching permission decides, or else the default policy, not the next
-    rule. ``index`` is the Raft index of ``rules``.
+    :func:`access_of` says which rules count. HTTP permissions deny a bare connection, and for a
+    request the first matching one decides. ``index`` is the Raft index of ``rules``.
 
-    What is allowed so far must then meet the JWT requirements of the rule and of the permission.
+    What is allowed so far must then meet the JWT requirements of the entry and of the permission.
     ``jwt_refusal`` says why the request does not meet one; without it, none is met.
     """
-    rule = _deciding(rules, (source_ns, source), (destination_ns, destination))
-    if rule is None or not rule.permissions or request is None:
-        verdict = _l4_verdict(rule, default_allow, index)
+    access = _access(rules, (source_ns, source), (destination_ns, destination), default_allow)
+    if not access.permissions or request is None:
+        verdict = _l4_verdict(access, index)
     else:
-        verdict = _by_permission(rule, first_match(rule.permissions, request), default_allow, index)
-    for requirement in _required(verdict):
+        verdict = _by_permission(access, first_match(access.permissions, request), index)
+    for requirement in verdict.requirements if verdict.allowed else ():
         if request is None:
             return replace(_without_jwt(verdict, "only an HTTP request can carry one"), blind=True)
         if why := jwt_refusal(requirement) if jwt_refusal else "no token was verified":
             return _without_jwt(verdict, why)
     return verdict
+
+
+def access_of(applying: Sequence[Rule], with_jwt: Iterable[Rule], *, default_allow: bool) -> Access:
+    """The access of one source, from the rules ``applying`` to its call, in evaluation order.
+
+    The first rule decides. A request that none of its permissions matches is allowed only if the
+    default policy allows, the list ends with a deny, and no wildcard intention denies the request.
+
+    ``with_jwt`` has a rule of each entry for the destination that requires a JWT. A requirement
+    applies unless a more specific entry decides.
+    """
+    rule = applying[0] if applying else None
+    entries = {_destination_width(each): each.jwt for each in with_jwt if each.jwt}
+    reach = _destination_width(rule) if rule else 2
+    jwt = tuple(dict.fromkeys(each for width, each in entries.items() if width <= reach))
+    if rule is None or not rule.permissions:
+        return Access(rule, rule.action == "allow" if rule else default_allow, jwt=jwt)
+    permissions = rule.permissions
+
+    def closed(reason: str) -> Access:
+        return Access(rule, False, permissions, jwt, rest_reason=reason)  # noqa: FBT003
+
+    if not default_allow:
+        return closed("the default policy denies it")
+    for wildcard in applying[1:]:
+        if not wildcard.permissions and wildcard.action != "allow":
+            return closed(f"{_ends(wildcard)} denies it")
+    if permissions[-1].action == "allow":
+        return closed("a list that ends with an allow denies all other requests")
+    for wildcard in applying[1:]:
+        permissions += wildcard.permissions or ()
+        if permissions[-1].action == "allow":
+            return closed(f"{_ends(wildcard)} denies it")
+    rest_jwt = tuple(each for each in entries.values() if each not in jwt)
+    return Access(rule, True, permissions, jwt, rest_jwt, "the default policy allows it")  # noqa: FBT003
+
+
+def _destination_width(rule: Rule) -> int:
+    return _width(rule.destination, rule.destination_ns)
+
+
+def for_source(by_source: Mapping[str, Sequence[RuleT]], source: str) -> list[RuleT]:
+    """The few rules of one entry, given by source, that :func:`decide` needs for ``source``.
+
+    If none is for ``source``, any other one carries the entry's JWT requirement.
+    """
+    found = [rule for name in dict.fromkeys((source, WILDCARD)) for rule in by_source.get(name, ())]
+    return found or [rule for rule in next(iter(by_source.values()), ()) if rule.jwt]
 
 
 def jwt_providers(rules: Iterable[Rule]) -> list[str]:
@@ -209,15 +303,6 @@ def providers_in(jwt: JWTRequirement | None, permissions: Iterable[Permission] |
     """The names of the JWT providers in ``jwt`` and in ``permissions``."""
     requirements = (jwt, *(each.jwt for each in permissions or ()))
     return [provider.name for each in requirements if each for provider in each.providers]
-
-
-def _required(verdict: Verdict) -> tuple[JWTRequirement, ...]:
-    """The JWT requirements on which an allowing ``verdict`` depends."""
-    rule, position = verdict.rule, verdict.permission
-    if rule is None or not verdict.allowed:
-        return ()
-    own = None if position is None else (rule.permissions or ())[position].jwt
-    return tuple(filter(None, (rule.jwt, own))) if rule.jwt or own else ()
 
 
 def _without_jwt(verdict: Verdict, why: str) -> Verdict:
@@ -234,47 +319,55 @@ def possible_verdicts(
     index: int = 0,
 ) -> list[Verdict]:
     """Every verdict that :func:`decide` could return for a request like ``seen``."""
-    rule = _deciding(rules, (DEFAULT_NS, source), (DEFAULT_NS, destination))
-    if rule is None or not rule.permissions:
-        found = [_l4_verdict(rule, default_allow, index)]
+    access = _access(rules, (DEFAULT_NS, source), (DEFAULT_NS, destination), default_allow)
+    if not access.permissions:
+        found = [_l4_verdict(access, index)]
     else:
-        found = [
-            _by_permission(rule, position, default_allow, index)
-            for position in possible_matches(rule.permissions, seen)
-        ]
+        positions = possible_matches(access.permissions, seen)
+        found = [_by_permission(access, position, index) for position in positions]
     return found + [
-        _without_jwt(each, "flows do not record tokens") for each in found if _required(each)
+        _without_jwt(each, "flows do not record tokens")
+        for each in found
+        if each.allowed and each.requirements
     ]
 
 
-def _deciding(
-    rules: Iterable[Rule], source: tuple[str, str], destination: tuple[str, str]
-) -> Rule | None:
-    """The first rule that matches the source and destination, each given with its namespace."""
+def _access(
+    rules: Iterable[Rule],
+    source: tuple[str, str],
+    destination: tuple[str, str],
+    default_allow: bool,  # noqa: FBT001
+) -> Access:
+    """The access of a source to a destination, each given with its namespace."""
     namespace, name = destination
     among = matching(rules, by="destination", name=name, namespace=namespace)
-    return next((rule for rule in among if applies_to(rule, *source)), None)
+    applying = [rule for rule in among if applies_to(rule, *source)]
+    return access_of(applying, among, default_allow=default_allow)
 
 
-def _l4_verdict(rule: Rule | None, default_allow: bool, index: int) -> Verdict:  # noqa: FBT001
+def _l4_verdict(access: Access, index: int) -> Verdict:
     """The verdict without evaluating HTTP permissions."""
-    if rule is None:
-        return Verdict(default_allow, None, 0, index)
-    rank = _rank(rule)
-    if rule.permissions:
-        return Verdict(allowed=False, rule=rule, precedence=rank, index=index, layer=7, blind=True)
-    return Verdict(rule.action == "allow", rule, rank, index)
+    rule = access.rule
+    rank = _rank(rule) if rule else 0
+    if access.permissions:
+        return Verdict(False, rule, rank, index, layer=7, blind=True, access=access)  # noqa: FBT003
+    return Verdict(access.allows_rest, rule, rank, index, access=access)
 
 
-def _by_permission(
-    rule: Rule,
-    position: int | None,
-    default_allow: bool,  # noqa: FBT001
-    index: int,
-) -> Verdict:
-    """The verdict of the permission at index ``position``, or the default if none matched."""
-    rank = _rank(rule)
+def _by_permission(access: Access, position: int | None, index: int) -> Verdict:
+    """The verdict of the permission at ``position`` of ``access``; ``None`` if none matched."""
+    rule = access.rule
+    assert rule is not None
     if position is None:
-        return Verdict(default_allow, rule, rank, index, layer=7)
-    allowed = (rule.permissions or ())[position].action == "allow"
-    return Verdict(allowed, rule, rank, index, permission=position, layer=7)
+        return Verdict(access.allows_rest, rule, _rank(rule), index, layer=7, access=access)
+    matched = access.permissions[position]
+    return Verdict(
+        matched.action == "allow",
+        rule,
+        _rank(rule),
+        index,
+        permission=position if position < len(rule.permissions or ()) else None,
+        layer=7,
+        access=access,
+        matched=matched,
+    )

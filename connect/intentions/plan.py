@@ -7,13 +7,12 @@ path patterns, and no headers or tokens, so a verdict, and with it a change, may
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Set
-from itertools import product
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from lictor.connect.records import Record
 
-from .flows import TCP, Flow, Pair, merged
-from .match import WILDCARD, Rule, Verdict, decide, possible_verdicts
+from .flows import TCP, Flow, merged
+from .match import WILDCARD, Rule, Verdict, decide, for_source, possible_verdicts
 from .path_patterns import ANY_PATH, Seen
 
 Effect: TypeAlias = Literal["breaks", "may break", "opens", "may open"]
@@ -163,9 +162,11 @@ class Rules:
     """Rules indexed by source and destination, since the full list may be long."""
 
     def __init__(self, rules: Iterable[Rule]) -> None:
-        self._by_pair: dict[Pair, list[Rule]] = {}
-        for rule in rules:  # destinations are case-insensitive
-            self._by_pair.setdefault((rule.source, rule.destination.lower()), []).append(rule)
+        self._entries: dict[str, dict[str, dict[str, list[Rule]]]] = {}
+        """By the destination, which is case-insensitive, then by its namespace, then by source."""
+        for rule in rules:
+            entries = self._entries.setdefault(rule.destination.lower(), {})
+            entries.setdefault(rule.destination_ns, {}).setdefault(rule.source, []).append(rule)
 
     def decide(self, source: str, destination: str, *, default_allow: bool) -> Verdict:
         """The verdict for a connection."""
@@ -174,10 +175,12 @@ class Rules:
 
     def of(self, source: str, destination: str) -> list[Rule]:
         """The rules that may apply to a pair."""
-        sources = dict.fromkeys((source, WILDCARD))
-        destinations = dict.fromkeys((destination.lower(), WILDCARD))
-        pairs = product(sources, destinations)
-        return [rule for pair in pairs for rule in self._by_pair.get(pair, ())]
+        return [
+            rule
+            for name in dict.fromkeys((destination.lower(), WILDCARD))
+            for entry in self._entries.get(name, {}).values()
+            for rule in for_source(entry, source)
+        ]
 
 
 def merge_flows(flows: Iterable[Flow]) -> list[Flow]:
@@ -237,11 +240,8 @@ def _effect(today: list[Verdict], tomorrow: list[Verdict]) -> Effect | None:
 
 def _outcome(verdict: Verdict) -> Hashable:
     """The conditions behind a verdict; equal conditions select the same requests."""
-    rule = verdict.rule
-    jwt = rule.jwt if rule and verdict.jwt_refusal and not verdict.blind else None
-    if verdict.permission is None or rule is None:
-        return verdict.allowed, jwt
-    return (rule.permissions or ())[verdict.permission], jwt
+    jwt = verdict.requirements if verdict.jwt_refusal and not verdict.blind else None
+    return verdict.matched or verdict.allowed, jwt
 
 
 def _change(effect: Effect, flow: Flow, today: list[Verdict], tomorrow: list[Verdict]) -> Change:

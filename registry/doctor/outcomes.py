@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from lictor.connect.intentions.match import WILDCARD, Rule, Verdict, decide
+from lictor.connect.intentions.match import Verdict
+from lictor.connect.intentions.plan import Rules
 from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
@@ -31,16 +32,11 @@ class RuleIndex:
 
     def __init__(self, facts: Facts) -> None:
         self._default_allow = facts.default_allow
-        self._by_ends: dict[tuple[str, str], list[Rule]] = defaultdict(list)
-        for rule in metered(known(facts.intentions)):
-            self._by_ends[rule.source, rule.destination.lower()].append(rule)
+        self._rules = Rules(metered(known(facts.intentions)))
 
     def verdict(self, source: str, destination: str) -> Verdict:
         """The decision on a connection."""
-        name, default = destination.lower(), self._default_allow
-        ends = ((source, name), (WILDCARD, name), (source, WILDCARD), (WILDCARD, WILDCARD))
-        rules = [rule for each in ends for rule in self._by_ends.get(each, ())]
-        return decide(rules, source=source, destination=destination, default_allow=default)
+        return self._rules.decide(source, destination, default_allow=self._default_allow)
 
 
 def called_datacenters(facts: Facts) -> set[str]:
@@ -157,7 +153,7 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
             if target.datacenter not in governed:
                 unknown = f"the intentions of {target.datacenter} are not known here"
                 continue
-            if reason := _denial(rules.verdict(source, service), default=facts.default_allow):
+            if reason := _denial(rules.verdict(source, service)):
                 is_failover = service != branch.targets[0].service
                 verb = "fails over" if is_failover else "leads"
                 way, allow, other = "", "Allow", ""
@@ -176,13 +172,12 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
         raise Skipped(unknown)
 
 
-def _denial(verdict: Verdict, *, default: bool) -> str:
+def _denial(verdict: Verdict) -> str:
     """Why nothing that the caller sends is allowed; empty if something is."""
     if verdict.allowed:
         return ""
     if verdict.layer == 4:
         return verdict.reason
-    permissions = verdict.rule.permissions if verdict.rule is not None else None
-    if permissions and not default and all(each.action == "deny" for each in permissions):
-        return "none of its intention's permissions allows a request, nor does the default policy"
+    if not verdict.access.allows_any:
+        return f"none of its intention's permissions allows a request; {verdict.access.rest_reason}"
     return ""

@@ -457,8 +457,8 @@ class SourceIntention(Record, frozen=True, kw_only=True):
     description: str = ""
     """Free text for people, up to 512 characters."""
     permissions: tuple[Permission, ...] | None = None
-    """Decisions on single HTTP requests. The first that matches decides, or else the default
-    policy. Not for the destination ``*``.
+    """Decisions on single HTTP requests. The first that matches decides. A list that ends with
+    an allow denies all other requests. Not for the destination ``*``.
     """
     legacy_id: str = msgspec.field(name="LegacyID", default="")
     """Read-only. The ID of an intention that the intentions API wrote. Such a source also has a

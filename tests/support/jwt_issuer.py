@@ -20,7 +20,9 @@ class Issuer:
         return json.dumps({"keys": [jwk | {"kid": self.key_id}]})
 
     def token(self, **claims):
-        payload = json.dumps({"iss": self.name} | claims).encode()
+        """A token that expires in the far future. A claim with the value ``...`` is left out."""
+        claims = {"iss": self.name, "exp": 2**33} | claims
+        payload = json.dumps({name: it for name, it in claims.items() if it is not ...}).encode()
         return jwt.PyJWS().encode(payload, self.key, "ES256", {"kid": self.key_id})
 
     def entry(self, name="staff", **fields):

@@ -98,10 +98,9 @@ class RBACFilter:
         return found
 
     def _permissions(self, source: str) -> tuple[Permission, ...]:
-        """The permissions of the rule that applies to ``source``."""
+        """The permissions that apply to ``source``."""
         verdict = self.admit(source).verdict
-        rule = verdict.rule if verdict else None
-        return (rule.permissions if rule else None) or ()
+        return verdict.access.permissions if verdict else ()
 
     def _decide(
         self, source: str, request: Request | None, tokens: Tokens | None = None

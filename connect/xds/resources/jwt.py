@@ -75,11 +75,14 @@ def _overlap(one: JWTProvider, other: JWTProvider) -> bool:
     )
 
 
-def _by_route(required: Mapping[str, Iterable[str]], usable: Container[str]) -> JSON:
+def _by_route(required: Mapping[str, Iterable[str]], usable: Mapping[str, JSON]) -> JSON:
     """The requirements that routes name. Envoy refuses the requests of one that is left out."""
     found = {}
     for name, keys in required.items():
-        if any_of := [{"provider_name": key} for key in keys if key in usable]:
+        # Envoy stops at the first that verifies, and one without audiences verifies any ``aud``
+        known = [key for key in keys if key in usable]
+        known.sort(key=lambda key: not usable[key]["audiences"])
+        if any_of := [{"provider_name": key} for key in known]:
             found[name] = {"requires_any": {"requirements": any_of}} if any_of[1:] else any_of[0]
     return {"requirement_map": found}
 
@@ -104,6 +107,7 @@ def validity(provider: JWTProvider) -> list[JSON]:
     """The RBAC permissions that all match if the request has a valid token of ``provider``.
 
     Envoy's filter takes an ``exp`` of 0 for none, ignores ``crit``, and may not ask for ``iss``.
+    Without audiences it accepts any ``aud``.
     """
     key = provider.name.lower()
     all_of = [
@@ -113,7 +117,22 @@ def validity(provider: JWTProvider) -> list[JSON]:
     ]
     if provider.issuer:
         all_of.append(_claim(key, ("iss",), _text(provider.issuer)))
+    if not provider.audiences:
+        all_of.append({"not_rule": _has_audience(provider)})
     return all_of
+
+
+def forwarding_guards(providers: Iterable[JWTProvider]) -> list[JSON]:
+    """RBAC permissions that all match unless a payload header has another application's token.
+
+    Envoy's filter adds that header before RBAC sees ``aud``, also where no JWT is required.
+    """
+    unchecked = (each for each in providers if each.forwarding and not each.audiences)
+    return [{"not_rule": _has_audience(each)} for each in unchecked]
+
+
+def _has_audience(provider: JWTProvider) -> JSON:
+    return _claim(provider.name.lower(), ("aud",), {"present_match": True})
 
 
 def _verified(provider: str, claim: ClaimVerification) -> JSON:
@@ -151,6 +170,7 @@ def _provider(provider: JWTProvider, inspected: Container[str]) -> JSON:
     config: JSON = {
         "issuer": provider.issuer,
         "audiences": list(provider.audiences),
+        "require_expiration": True,
         "payload_in_metadata": f"jwt_payload_{provider.name.lower()}",
         "header_in_metadata": f"jwt_header_{provider.name.lower()}",
         "clock_skew_seconds": provider.clock_skew_seconds or DEFAULT_CLOCK_SKEW,

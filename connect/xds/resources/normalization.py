@@ -17,6 +17,7 @@ from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.discovery.request_normalization import NOT_TRAILERS, XFCC
 from lictor.connect.intentions.jwt_authn import credential_headers, payload_headers
 from lictor.connect.intentions.jwt_config import DEFAULT_LOCATIONS, JWTProvider
+from lictor.connect.intentions.match import Access
 from lictor.connect.intentions.overrides import OVERRIDES, PATH_OVERRIDES, overrides_of
 from lictor.connect.intentions.paths import BAD_REWRITE
 from lictor.connect.intentions.permissions import (
@@ -27,7 +28,6 @@ from lictor.connect.intentions.permissions import (
     Inspection,
     match_on_path,
 )
-from lictor.connect.proxycfg.snapshot import Rule
 from lictor.connect.xds.resource import JSON
 
 from .base import NOTES, envoy_name, extension, typed
@@ -140,7 +140,7 @@ def inbound_filter(
     }
     values |= _tokens(decisions.providers) | _dropping(overrides)
     if decisions.permissions:
-        values["sources"] = {segment(one): _checks(rule) for one, rule in decisions.named.items()}
+        values["sources"] = {segment(name): _checks(it) for name, it in decisions.named.items()}
         values["others"] = _checks(decisions.others)
     return _filter(name, values, INBOUND)
 
@@ -179,8 +179,8 @@ def _locations(providers: Iterable[JWTProvider]) -> Iterator[JSON]:
                 yield found | {"cookie": each.cookie.name}
 
 
-def _checks(rule: Rule) -> JSON:
-    permissions = rule.permissions or ()
+def _checks(access: Access) -> JSON:
+    permissions = access.permissions
     inspection = Inspection.of(permissions)
     return {
         "paths": match_on_path(permissions),

@@ -7,13 +7,18 @@ allowed, so whatever is not foreseen here is denied.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from msgspec.structs import replace
-
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
-from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, matching
+from lictor.connect.intentions.match import (
+    DEFAULT_NS,
+    WILDCARD,
+    Access,
+    access_of,
+    matching,
+    ordered,
+)
 from lictor.connect.intentions.paths import spellings
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxycfg.snapshot import Policy, Rule
@@ -28,65 +33,63 @@ ANY: Final[JSON] = {"any": True}
 
 @dataclass(frozen=True, slots=True)
 class Decisions:
-    """The rule that decides for each source of one service."""
+    """The access of each source to one service."""
 
-    named: dict[str, Rule]
-    others: Rule
-    """For every other source; it stands for the default policy if no intention applies."""
-    default_allow: bool
+    named: dict[str, Access]
+    others: Access
+    """For every other source."""
     providers: tuple[JWTProvider, ...]
 
     @property
     def permissions(self) -> list[Permission]:
-        """The HTTP permissions of all the rules."""
-        rules = (*self.named.values(), self.others)
-        return [each for rule in rules for each in rule.permissions or ()]
+        """The HTTP permissions of all sources."""
+        accesses = (*self.named.values(), self.others)
+        return [each for access in accesses for each in access.permissions]
 
     def merged(self, newer: Decisions) -> Decisions:
         """Both versions' permissions and providers: what the filters in front of RBAC look at."""
 
-        def both(old: Rule, new: Rule) -> Rule:
-            return replace(new, permissions=(*(old.permissions or ()), *(new.permissions or ())))
+        def both(old: Access, new: Access) -> Access:
+            return replace(new, permissions=old.permissions + new.permissions)
 
         named = {
             source: both(self.named.get(source, self.others), newer.named.get(source, newer.others))
             for source in self.named | newer.named
         }
         providers = {each.name.lower(): each for each in (*self.providers, *newer.providers)}
-        others = both(self.others, newer.others)
-        return Decisions(named, others, newer.default_allow, tuple(providers.values()))
+        return Decisions(named, both(self.others, newer.others), tuple(providers.values()))
 
     @classmethod
     def of(cls, policy: Policy, service: str) -> Decisions:
         """The decisions of ``policy`` for the destination ``service``."""
-        named: dict[str, Rule] = {}
+        rules = matching(() if policy.closed else policy.rules, by="destination", name=service)
         allow = policy.default_allow and not policy.closed
-        for rule in matching(() if policy.closed else policy.rules, by="destination", name=service):
-            if rule.source_ns not in {DEFAULT_NS, WILDCARD}:
-                continue
+        entries = {(each.destination == WILDCARD, each.destination_ns): each for each in rules}
+        by_source: dict[str, list[Rule]] = {}
+        wildcards: list[Rule] = []
+        for rule in (each for each in rules if each.source_ns in {DEFAULT_NS, WILDCARD}):
             if rule.source == WILDCARD:
-                return cls(named, rule, allow, policy.jwt_providers)
-            named.setdefault(rule.source, rule)
-        default = Rule(source=WILDCARD, destination=service, action="allow" if allow else "deny")
-        return cls(named, default, allow, policy.jwt_providers)
+                wildcards.append(rule)
+            elif not wildcards or rule.source in by_source:
+                by_source.setdefault(rule.source, []).append(rule)
+            elif wildcards[0].permissions:  # it can still deny what they do not match
+                by_source[rule.source] = [rule]
 
+        def access(named_rules: list[Rule]) -> Access:
+            applying = ordered(named_rules + wildcards)
+            return access_of(applying, entries.values(), default_allow=allow)
 
-def _allows_all(rule: Rule) -> bool:
-    return rule.action == "allow" and not rule.permissions and not rule.jwt
-
-
-def allows_connections(rule: Rule) -> bool:
-    """Whether ``rule`` allows TCP connections."""
-    return _allows_all(rule)
+        named = {source: access(found) for source, found in by_source.items()}
+        return cls(named, access([]), policy.jwt_providers)
 
 
 def allowed_peers(decisions: Decisions, trust_domains: Sequence[str]) -> list[JSON]:
     """String matchers for the SPIFFE IDs that intentions allow without HTTP permissions."""
     named = decisions.named
-    if _allows_all(decisions.others):
-        denied = (source for source, rule in named.items() if not _allows_all(rule))
+    if decisions.others.allows_connections:
+        denied = (source for source, access in named.items() if not access.allows_connections)
         return identities.all_except(trust_domains, denied)
-    allowed = (source for source, rule in named.items() if _allows_all(rule))
+    allowed = (source for source, access in named.items() if access.allows_connections)
     return identities.services(trust_domains, allowed)
 
 
@@ -103,15 +106,18 @@ def network_filter(decisions: Decisions, trust_domains: Sequence[str]) -> JSON:
 def http_filter(name: str, decisions: Decisions, trust_domains: Sequence[str]) -> JSON:
     """The RBAC filter of an HTTP listener."""
     policies = _layer4(decisions, trust_domains)
-    for source, rule in (*decisions.named.items(), (WILDCARD, decisions.others)):
-        allowed = list(_allowed(rule, decisions))
-        if _allows_all(rule) or not allowed:
+    for source, access in (*decisions.named.items(), (WILDCARD, decisions.others)):
+        allowed = list(_allowed(access, decisions))
+        if access.allows_connections or not allowed:
             continue
         if source == WILDCARD:
             peers = identities.all_except(trust_domains, decisions.named)
         else:
             peers = identities.services(trust_domains, [source])
         policies[f"intentions-layer7-{identities.segment(source)}"] = _policy(peers, allowed)
+    if guards := jwt.forwarding_guards(decisions.providers):
+        for policy in policies.values():
+            policy["permissions"] = [_all([_any(policy["permissions"]), *guards])]
     return extension(name, "filters.http.rbac.v3.RBAC", rules=_rules(policies))
 
 
@@ -134,19 +140,19 @@ def _policy(peers: list[JSON], permissions: list[JSON]) -> JSON:
     return {"principals": principals, "permissions": permissions}
 
 
-def _allowed(rule: Rule, decisions: Decisions) -> Iterator[JSON]:
-    """RBAC permissions of which one matches exactly the requests that ``rule`` allows."""
+def _allowed(access: Access, decisions: Decisions) -> Iterator[JSON]:
+    """RBAC permissions of which one matches exactly the requests that ``access`` allows."""
     decided: list[JSON] = []  # earlier conditions that may deny: the first match decides
 
-    def allow(condition: JSON, own: JWTRequirement | None = None) -> Iterator[JSON]:
+    def allow(condition: JSON, *required: JWTRequirement | None) -> Iterator[JSON]:
         all_of = [condition, *({"not_rule": each} for each in decided)]
-        for requirement in filter(None, (rule.jwt, own)):
+        for requirement in filter(None, (*access.jwt, *required)):
             if not (ways := jwt.conditions(requirement, decisions.providers)):
                 return
             all_of.append({"or_rules": {"rules": [_all(each) for each in ways]}})
         yield _all(all_of)
 
-    for permission in rule.permissions or ():
+    for permission in access.permissions:
         if permission.http is None:
             continue
         condition = _condition(permission.http, denies=permission.action != "allow")
@@ -154,8 +160,8 @@ def _allowed(rule: Rule, decisions: Decisions) -> Iterator[JSON]:
             yield from allow(condition, permission.jwt)
         if permission.action != "allow" or permission.jwt:
             decided.append(condition)
-    if decisions.default_allow if rule.permissions else rule.action == "allow":
-        yield from allow(ANY)
+    if access.allows_rest:
+        yield from allow(ANY, *access.rest_jwt)
 
 
 def _condition(http: HTTPPermission, *, denies: bool) -> JSON:

@@ -23,7 +23,7 @@ from typing import Final
 
 from xxhash import xxh64_intdigest
 
-from lictor.connect.proxycfg.snapshot import Rule
+from lictor.connect.intentions.match import Access
 from lictor.connect.xds.client import RUNTIME_LAYER, Client
 from lictor.connect.xds.resource import JSON, RUNTIME, TYPE_PREFIX, Built, Definition
 from lictor.connect.xds.runtime_keys import DENIED_PEERS, EXPIRED
@@ -31,7 +31,7 @@ from lictor.connect.xds.versions import Feature
 
 from . import identities
 from .base import extension, with_newer_fields
-from .rbac import NETWORK_MESSAGE, Decisions, allows_connections
+from .rbac import NETWORK_MESSAGE, Decisions
 
 POSITIONS: Final = 1_000_000
 MIN_DEPTH: Final = 6
@@ -79,14 +79,14 @@ class Table:
     def of(cls, decisions: Decisions, service: str, client: Client, *, is_http: bool) -> Table:
         """The table for a service's intentions. HTTP permissions close no stream."""
 
-        def stays(rule: Rule) -> bool:
+        def stays(access: Access) -> bool:
             if is_http:
-                return rule.action == "allow" or bool(rule.permissions)
-            return allows_connections(rule)
+                return access.allows_rest or bool(access.permissions)
+            return access.allows_connections
 
         others = stays(decisions.others)
         named = decisions.named.items()
-        exceptions = (name for name, rule in named if stays(rule) != others)
+        exceptions = (name for name, access in named if stays(access) != others)
         by_port = client.version < Feature.STATE_AFTER_HANDSHAKE
         decides_requests = is_http and bool(decisions.permissions or decisions.providers)
         closes_tcp = decides_requests and client.is_standalone

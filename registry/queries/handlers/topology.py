@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.connect.intentions.jwt_config import JWTRequirement
-from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decide
+from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decide, for_source
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.questions.catalog import ServiceHealth
@@ -182,8 +182,7 @@ class _Calls:
         rules = [
             rule
             for end in ((called, DEFAULT_NS), (WILDCARD, DEFAULT_NS), (WILDCARD, WILDCARD))
-            for name in (source, WILDCARD)
-            for rule in self._rules(*end).get(name, ())
+            for rule in for_source(self._rules(*end), source)
         ]
         return decide(
             rules, source=source, destination=called, default_allow=self._question.default_allow

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Any, Final, cast
 
 from lictor.connect.discovery.chain import Chain
-from lictor.connect.intentions.match import WILDCARD, decide
+from lictor.connect.intentions.match import WILDCARD, decide, for_source
 from lictor.registry.config_entries.as_written import bare
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
@@ -95,11 +95,11 @@ class _Verdicts:
 
     def of(self, source: str) -> tuple[str, object]:
         """The verdict in words, and what it depends on."""
-        rules = [it for of in self._rules for name in (source, WILDCARD) for it in of.get(name, ())]
+        rules = [rule for entry in self._rules for rule in for_source(entry, source)]
         allow = self._site.default_allow
         verdict = decide(rules, source=source, destination=self._destination, default_allow=allow)
-        if verdict.rule is not None and verdict.blind:
-            return "decided per request", (verdict.rule.permissions, verdict.rule.jwt)
+        if verdict.blind:
+            return "decided per request", replace(verdict.access, rule=None, rest_reason="")
         return "allowed" if verdict.allowed else "denied", None
 
 

@@ -45,9 +45,7 @@ class IntentionIndex:
         ]
         default = self._default_allow
         verdict = decide(rules, source=source, destination=destination, default_allow=default)
-        if verdict.rule is None or not verdict.rule.permissions:
-            return verdict.allowed
-        return default or any(each.action == "allow" for each in verdict.rule.permissions)
+        return verdict.access.allows_any
 
     def _by_source(self, state: State, destination: str, namespace: str) -> dict[str, list[_Rule]]:
         key = destination_key(destination, namespace)

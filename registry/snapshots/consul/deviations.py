@@ -124,6 +124,11 @@ CLAIM_TYPES: Final = _row(
     "also matches one word of a scope, and a claim of that type",
     closure=Closure.REFUSE_CLAIM,
 )
+NO_AUDIENCES: Final = _row(
+    "a `jwt-provider` without `Audiences`",
+    "accepts a token for any audience",
+    "refuses a token that has `aud`",
+)
 RULE_CASE: Final = _row(
     'an ACL rule that grants with capitals, such as `"WRITE"`',
     "1.8.7 ignores or overrides it",

@@ -26,7 +26,7 @@ from lictor.connect.discovery.config_entries import (
 from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.intentions.jwt_claims import is_scope, literal
-from lictor.connect.intentions.jwt_config import ProviderReference
+from lictor.connect.intentions.jwt_config import JWTProvider, ProviderReference
 from lictor.registry.acl.proxy_settings import added_setting
 from lictor.registry.errors import Refused
 from lictor.registry.model.records import DEFAULT_WEIGHTS
@@ -130,6 +130,8 @@ def _deviations(state: State, entry: AnyEntry, linked: set[str]) -> Iterator[Dev
         not service.weight for rule in entry.rules for service in rule.services
     ):
         yield deviations.ZERO_WEIGHT
+    if isinstance(entry, JWTProvider) and not entry.audiences:
+        yield deviations.NO_AUDIENCES
 
 
 def _in_defaults(state: State, entry: ServiceDefaults | ProxyDefaults) -> Iterator[Deviation]:

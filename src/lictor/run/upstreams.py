@@ -67,9 +67,12 @@ class Upstreams:
             matches = await self._agent.get("/v1/connect/intentions/match", query)
         except PermissionDenied:
             return True
-        own = (it for it in matches.get(target) or () if it["SourceName"] in {self._service, "*"})
-        deciding = next(own, None)
-        return bool(deciding and deciding.get("Permissions"))  # then it depends on the request
+        rules = matches.get(target) or ()
+        deciding = next((it for it in rules if it["SourceName"] in {self._service, "*"}), {})
+        if deciding.get("Action") == "deny":
+            return False
+        # with either, it depends on the request
+        return bool(deciding.get("Permissions")) or any(it.get("JWT") for it in rules)
 
     async def _waits_for_us(self, upstream: Upstream) -> bool:
         """Whether ``upstream`` leads back to our service, through services that are all down."""

@@ -18,9 +18,11 @@ from support.sidecars import Sidecar, register
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy, pytest.mark.needs_openssl]
 
 AUDIENCE = "https://api.test/"
-VALID = {"iss": "bakery", "aud": AUDIENCE}
+VALID = {"iss": "bakery", "aud": AUDIENCE, "exp": 2**33}
 CLAIMS = {"verified": True, "level": "3", "scope": "read", "role": "admin", "id": str(2**53)}
 """The path ``/NAME`` requires that claim."""
+PLAIN = {"Issuer": "plain", "Forwarding": {"HeaderName": "x-claims"}}
+"""A provider without audiences."""
 PLACES = ("gateway", "envoy", "built-in")
 ACCEPTED, INVALID, FORBIDDEN = [200, 200, 200], [401, 403, 403], [403, 403, 403]
 
@@ -52,10 +54,11 @@ def configure(agent, port, application_port):
     def route(name, rules):
         write("http-route", name, Parents=[{"Name": "front"}], Hostnames=[name], Rules=rules)
 
-    providers = {"staff": "staff", "twin": "staff", "rotating": "rotating"}
+    providers = {"staff": "staff", "twin": "staff", "rotating": "rotating", "plain": "plain"}
     for name, published in providers.items():
         keys = {"Remote": {"URI": f"http://127.0.0.1:{application_port}/keys/{published}"}}
-        write("jwt-provider", name, Issuer="bakery", Audiences=[AUDIENCE], JSONWebKeySet=keys)
+        fields = PLAIN if name == "plain" else {"Issuer": "bakery", "Audiences": [AUDIENCE]}
+        write("jwt-provider", name, JSONWebKeySet=keys, **fields)
     required = {f"/{name}": {"Name": name} for name in providers} | {
         f"/{claim}": {"Name": "staff", "VerifyClaims": [{"Path": [claim], "Value": value}]}
         for claim, value in CLAIMS.items()
@@ -94,7 +97,11 @@ def mesh(tmp_path_factory):
         stack.callback(agent.kill)
         server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Application))
         keys, server.fetches = json.dumps({"keys": issuer.keys}), []
-        server.key_sets = {"/keys/staff": keys, "/keys/rotating": Issuer().jwks}
+        server.key_sets = {
+            "/keys/staff": keys,
+            "/keys/plain": keys,
+            "/keys/rotating": Issuer().jwks,
+        }
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         stack.callback(server.shutdown)
         configure(agent, port, server.server_port)
@@ -148,6 +155,7 @@ def test_a_wrong_header_is_refused(mesh, header):
         ({"iss": ...}, INVALID),
         ({"iss": "Bakery"}, INVALID),
         ({"exp": 2**33 + 0.5, "nbf": 0, "iat": 2**33}, ACCEPTED),
+        ({"exp": ...}, INVALID),
         ({"exp": 0}, INVALID),
         ({"exp": 0.5}, INVALID),
         ({"exp": -1}, INVALID),
@@ -188,6 +196,17 @@ def test_a_claim_matches_by_its_type(mesh, claim, matching, others):
 @pytest.mark.parametrize("claims", [{"sub": 1}, {"iat": "1"}, {"aud": [1, AUDIENCE]}], ids=str)
 def test_only_envoy_refuses_a_wrong_type_that_decides_nothing(mesh, claims):
     assert statuses(mesh, mesh.issuer.token(VALID | claims)) == [401, 403, 200]
+
+
+def test_a_provider_without_audiences_refuses_every_token_that_has_one(mesh):
+    claims = {"iss": "plain", "exp": 2**33}
+    assert statuses(mesh, mesh.issuer.token(claims), "/plain") == ACCEPTED
+    for audience in ("another-app", ["another-app"], "", []):
+        token = mesh.issuer.token(claims | {"aud": audience})
+        assert statuses(mesh, token, "/plain") == INVALID, audience
+        for place in PLACES[1:]:  # nor does the application get its claims where none are required
+            response = get(mesh.port, "/open", headers(place, token))
+            assert response.status == 403 or "x-claims" not in response.json()["headers"]
 
 
 def test_a_token_may_be_valid_for_two_providers(mesh):

@@ -51,6 +51,7 @@ def ask(headers=(), path="/", among=None, jwks=ISSUER.jwks, **fields):
         (ISSUER.token(aud="shop"), ""),
         (ISSUER.token(aud=["other", "shop"], exp=NOW - 30, nbf=NOW + 30), ""),
         (ISSUER.token(aud="shop", exp=NOW - 31), "(exp)"),
+        (ISSUER.token(aud="shop", exp=...), "(exp)"),
         (ISSUER.token(aud="shop", exp=0), "(exp)"),
         (ISSUER.token(aud="shop", exp="never"), "exp is not a number"),
         (ISSUER.token(aud="shop", nbf=NOW + 31), "(nbf)"),
@@ -71,11 +72,17 @@ def test_only_a_valid_token_is_accepted(token, refusal):
     assert refusal in verdict.reason
 
 
+@pytest.mark.parametrize("audience", ["another-app", ["another-app"], "", [], None])
+def test_a_provider_without_audiences_refuses_a_token_that_has_one(audience):
+    assert ask(bearer(ISSUER.token()))[0].allowed
+    assert "(aud)" in ask(bearer(ISSUER.token(aud=audience)))[0].reason
+
+
 def test_a_shared_secret_verifies_as_in_envoy():
     secret = b"k" * 32
     jwk = {"kty": "oct", "alg": "HS256", "k": base64.urlsafe_b64encode(secret).decode()}
     for key, allowed in ((secret, True), (b"x" * 32, False)):
-        token = jwt.encode({"iss": "bakery"}, key, "HS256")
+        token = jwt.encode({"iss": "bakery", "exp": NOW}, key, "HS256")
         assert ask(bearer(token), jwks=json.dumps({"keys": [jwk]}))[0].allowed is allowed
 
 

@@ -99,11 +99,11 @@ def test_permissions_deny_a_bare_connection():
         (http_request(path="/admin"), True, False, 0),
         (http_request(), False, True, 1),
         (http_request("POST"), False, False, None),
-        (http_request("POST"), True, True, None),
+        (http_request("POST"), True, False, None),
     ],
 )
 def test_the_first_matching_permission_decides(request_, default_allow, allowed, permission):
-    rules = [WEB, Rule("*", "db", "deny")]  # the next rule is never asked
+    rules = [WEB, Rule("*", "db", "deny")]
     verdict = decision(rules, default_allow=default_allow, request=request_)
     assert (verdict.allowed, verdict.permission, verdict.layer) == (allowed, permission, 7)
     assert verdict.rule is WEB

@@ -48,9 +48,10 @@ PUT = seen(path="/users/:id", method="PUT")
         (seen(), [LETS], [Rule("web", "API", "deny")], ["breaks"]),  # one that is spelt otherwise
         (seen(), [LETS], [READS], ["breaks"]),  # a connection satisfies no permission
         (GET, [LETS], [READS], []),
-        (PUT, [BARS], [READS], ["opens"]),  # by the default
+        (PUT, [BARS], [READS], []),
+        (PUT, [LETS], [READS], ["breaks"]),
         (DENIED, [BARS], [LETS], ["opens"]),
-        (DENIED, [BARS], [READS], ["opens"]),  # by the permission or by the default
+        (DENIED, [BARS], [READS], ["may open"]),
         (DENIED, [BARS], [Rule("web", "api", permissions=(deny(methods=("PUT",)),))], ["may open"]),
         (
             PUT, [LETS], [Rule("web", "api", permissions=(deny(path_exact="/users/1"),))],

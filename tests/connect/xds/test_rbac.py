@@ -1,10 +1,13 @@
 """Envoy's RBAC filters, evaluated without Envoy. The acceptance tests run them in a real one."""
 
+from random import Random
+
 import pytest
 import re2
+from support.mesh import entry_sets
 
 from lictor.connect.ca.spiffe import ServiceIdentity
-from lictor.connect.intentions.jwt_config import JWTRequirement, ProviderReference
+from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement, ProviderReference
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
 from lictor.connect.proxycfg.snapshot import Policy, Rule
 from lictor.connect.xds.resources import rbac
@@ -18,16 +21,19 @@ API_BUT_ADMIN = (
 )
 
 
-def holds(permission, path):
+def holds(permission, path, issuers=()):
+    """``issuers`` are the providers of which the request has a valid token."""
     match permission:
+        case {"sourced_metadata": {"metadata_matcher": {"path": keys}}}:
+            return any(keys == [{"key": f"jwt_payload_{each}"}] for each in issuers)
         case {"any": True}:
             return True
         case {"not_rule": inner}:
-            return not holds(inner, path)
+            return not holds(inner, path, issuers)
         case {"and_rules": {"rules": rules}}:
-            return all(holds(each, path) for each in rules)
+            return all(holds(each, path, issuers) for each in rules)
         case {"or_rules": {"rules": rules}}:
-            return any(holds(each, path) for each in rules)
+            return any(holds(each, path, issuers) for each in rules)
         case {"url_path": {"path": {"exact": exact}}}:
             return path == exact
         case {"url_path": {"path": {"prefix": prefix}}}:
@@ -35,13 +41,13 @@ def holds(permission, path):
     raise AssertionError(permission)
 
 
-def admits_web(built, path=None):
+def admits_web(built, path=None, issuers=()):
     uri = ServiceIdentity(DOMAIN, "dc1", "web").uri
     rules = built["typed_config"]["rules"]
     assert rules["action"] == "ALLOW"
     return any(
         re2.fullmatch(principal["authenticated"]["principal_name"]["safe_regex"]["regex"], uri)
-        and holds(permission, path)
+        and holds(permission, path, issuers)
         for policy in rules["policies"].values()
         for principal in policy["principals"]
         for permission in policy["permissions"]
@@ -66,7 +72,13 @@ def rule(source, action="", **fields):
         ([rule("web", "allow")], {"default_allow": True, "closed": "revoked"}, set()),
         ([rule("web", "allow", jwt=UNKNOWN_JWT)], {"default_allow": True}, set()),
         ([rule("web", permissions=API_BUT_ADMIN)], {}, {"/api/users"}),
-        ([rule("*", permissions=API_BUT_ADMIN)], {"default_allow": True}, PATHS - {"/api/admin"}),
+        ([rule("*", permissions=API_BUT_ADMIN)], {"default_allow": True}, {"/api/users"}),
+        (
+            [rule("*", permissions=API_BUT_ADMIN[:1])],
+            {"default_allow": True},
+            PATHS - {"/api/admin"},
+        ),
+        ([rule("other", "allow", jwt=UNKNOWN_JWT)], {"default_allow": True}, set()),
         ([rule("*", permissions=API_BUT_ADMIN), rule("web", "deny")], {}, set()),
     ],
 )
@@ -75,3 +87,18 @@ def test_the_filters_admit_what_the_intentions_allow(rules, settings, paths):
     http = rbac.http_filter("rbac", decisions, [DOMAIN])
     assert {path for path in PATHS if admits_web(http, path)} == paths
     assert admits_web(rbac.network_filter(decisions, [DOMAIN])) == (paths == PATHS)
+
+
+def test_the_filters_agree_with_decide():
+    rng = Random(2)
+    providers = tuple(JWTProvider(name=it, create_index=0, modify_index=0) for it in "pq")
+    for _ in range(400):
+        rules, default = entry_sets.draw(rng), rng.random() < 0.8
+        policy = Policy(rules=rules, default_allow=default, jwt_providers=providers)
+        decisions = rbac.Decisions.of(policy, "db")
+        http = rbac.http_filter("rbac", decisions, [DOMAIN])
+        for path, issuers in entry_sets.REQUESTS:
+            expected = entry_sets.verdict(rules, path, issuers, default=default).allowed
+            assert admits_web(http, path, issuers) == expected, (policy, path, issuers)
+        expected = entry_sets.verdict(rules, None, (), default=default).allowed
+        assert admits_web(rbac.network_filter(decisions, [DOMAIN])) == expected, policy

@@ -110,7 +110,7 @@ def allowed(entries):
 
 def test_no_step_allows_what_neither_the_old_nor_the_new_intentions_do():
     rng = Random(1)
-    for case in range(200):
+    for case in range(400):
         old, new = ({name: drawn(rng, name) for name in ("*", "db", "api")} for _ in range(2))
         changes = [IntentionChange(n, old[n], new[n]) for n in old if old[n] != new[n]]
         before, after = order_intentions(changes, gateways_change=case % 4 == 0)

@@ -263,10 +263,18 @@ async def test_other_calls_are_not_denied_if_some_may_be_missing(cluster, lictor
     elif gap == "datacenter":
         await cluster.add_datacenter()
     elif gap == "jwt":
-        await put(cluster, "/v1/config", PROVIDER, entry("db", {"b": "allow"}, JWT=JWT))
+        await put(
+            cluster,
+            "/v1/config",
+            PROVIDER,
+            entry("db", {"b": "allow"}),
+            entry("*", {"a": "allow"}, JWT=JWT),
+        )
     for flags, expected in (((), (2, False)), (("-force",), (0, True))):
         code, text = await suggest(lictor, cluster, *flags)
-        assert (code, DENY_ALL in parse_entries(text)) == expected
+        wildcard = [it for it in parse_entries(text) if it["Name"] == "*"]
+        denies_all = any(DENY_ALL["Sources"][0] in it["Sources"] for it in wildcard)
+        assert (code, denies_all) == expected
         assert "Warning" in text
 
 

@@ -114,18 +114,23 @@ class Expected:
 def by_hand(policy: Policy, call: Call) -> Expected:
     """The four places that a rule can be in, one by one."""
     known = {(rule.source, rule.destination): rule for rule in policy.rules}
-    for ends in ((call.source, "db"), ("*", "db"), (call.source, "*"), ("*", "*")):
-        if (rule := known.get(ends)) is None:
-            continue
-        if not rule.permissions or call.sent is None:
-            return Expected(rule.action == "allow", rule)
-        if any(_is_ambiguous(each.http, call) for each in rule.permissions):
-            return Expected(False, rule, ambiguous=True)
-        for position, permission in enumerate(rule.permissions):
+    places = ((call.source, "db"), ("*", "db"), (call.source, "*"), ("*", "*"))
+    if not (found := [known[ends] for ends in places if ends in known]):
+        return Expected(policy.default_allow)
+    rule = found[0]
+    if not rule.permissions or call.sent is None:
+        return Expected(rule.action == "allow", rule)
+    falls_through = policy.default_allow and all(each.action != "deny" for each in found)
+    lists = [each.permissions for each in found if each.permissions]
+    if not falls_through or lists[0][-1].action == "allow":
+        lists = lists[:1]
+    if any(_is_ambiguous(each.http, call) for permissions in lists for each in permissions):
+        return Expected(False, rule, ambiguous=True)
+    for at, permissions in enumerate(lists):
+        for position, permission in enumerate(permissions):
             if _holds(permission.http, call):
-                return Expected(permission.action == "allow", rule, position)
-        return Expected(policy.default_allow, rule)
-    return Expected(policy.default_allow)
+                return Expected(permission.action == "allow", rule, None if at else position)
+    return Expected(falls_through and lists[-1][-1].action == "deny", rule)
 
 
 def _is_ambiguous(http: HTTPPermission, call: Call) -> bool:

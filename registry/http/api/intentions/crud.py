@@ -266,7 +266,7 @@ async def check_intention(request: Request) -> Reply[IntentionCheck]:
     request.require("service", pair.destination, "read")
     answer = await read_matching(request, pair.destination, pair.destination_ns)
     verdict = rules.decide(
-        intentions_from(answer.value, pair.source),
+        intentions_from(answer.value, pair.source, for_decision=True),
         source=pair.source,
         destination=pair.destination,
         default_allow=request.config.default_allow,

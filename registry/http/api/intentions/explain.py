@@ -94,9 +94,11 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     http_request, ambiguous, rejected = await _http_request(request)
-    deciding = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)][:1]
-    tokens, unloaded = await _tokens(request, found, deciding, http_request)
-    inspection = permissions.Inspection.of((deciding[0].permissions or ()) if deciding else ())
+    applying = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)]
+    default_allow = request.config.default_allow
+    access = rules.access_of(applying, found, default_allow=default_allow)
+    tokens, unloaded = await _tokens(request, found, access, http_request)
+    inspection = permissions.Inspection.of(access.permissions)
     seen = http_request
     if seen is not None:
         headers = inspection.joined(seen.headers)
@@ -108,14 +110,14 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         found,
         source=about.source,
         destination=about.destination,
-        default_allow=request.config.default_allow,
+        default_allow=default_allow,
         request=seen,
         index=answer.index,
         source_ns=about.source_ns,
         destination_ns=about.destination_ns,
         jwt_refusal=tokens.refusal if tokens else None,
     )
-    refusal = rejected or _refusal(verdict.rule, seen, ambiguous=ambiguous)
+    refusal = rejected or _refusal(access, seen, ambiguous=ambiguous)
     considered = [
         ConsideredIntention(
             rule=rule,
@@ -143,7 +145,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
 async def _tokens(
     request: Request,
     found: list[Intention],
-    deciding: list[Intention],
+    access: rules.Access,
     http_request: HTTPAsked | None,
 ) -> tuple[Tokens | None, str]:
     """The request's tokens, if a JWT is required, and a remark on keys that did not load.
@@ -151,8 +153,12 @@ async def _tokens(
     This agent loads the keys as a sidecar would.
     """
     # a permission may match on the payload header of a provider that only another rule names
-    inspects = any(permissions.fields_of(rule.permissions or ()) for rule in deciding)
-    names = rules.jwt_providers(found if inspects else deciding)
+    if permissions.fields_of(access.permissions):
+        names = rules.jwt_providers(found)
+    else:
+        required = (*access.jwt, *access.rest_jwt)
+        of_entries = {provider.name for each in required for provider in each.providers}
+        names = sorted({*of_entries, *rules.providers_in(None, access.permissions)})
     if http_request is None or not names:
         return None, ""
     runtime, providers, key_sets, unloaded = request.context.runtime, [], {}, ""
@@ -213,10 +219,10 @@ async def _normalization(request: Request) -> RequestNormalization | None:
     return http.incoming.request_normalization
 
 
-def _refusal(rule: rules.Rule | None, http_request: HTTPAsked | None, *, ambiguous: bool) -> str:
-    """Why a sidecar rejects ``http_request`` before evaluating ``rule``'s permissions, if so."""
-    if rule is None or not rule.permissions or http_request is None:
+def _refusal(access: rules.Access, http_request: HTTPAsked | None, *, ambiguous: bool) -> str:
+    """Why a sidecar rejects ``http_request`` before evaluating the permissions, if it does."""
+    if not access.permissions or http_request is None:
         return ""
-    if ambiguous and permissions.match_on_path(rule.permissions):
+    if ambiguous and permissions.match_on_path(access.permissions):
         return permissions.AMBIGUOUS
-    return permissions.Inspection.of(rule.permissions).refusal(http_request.headers)
+    return permissions.Inspection.of(access.permissions).refusal(http_request.headers)

@@ -99,14 +99,20 @@ def intentions(entries: Iterable[ServiceIntentions]) -> list[Intention]:
     return ordered(shown, key=sort_key)
 
 
-def intentions_from(entries: Iterable[ServiceIntentions], *sources: str) -> list[Intention]:
-    """As :func:`intentions`, but only the few that can match one of ``sources``."""
+def intentions_from(
+    entries: Iterable[ServiceIntentions], *sources: str, for_decision: bool = False
+) -> list[Intention]:
+    """As :func:`intentions`, but only the few that can match one of ``sources``.
+
+    With ``for_decision``, also one of each entry that requires a JWT, which covers all sources.
+    """
     names = {WILDCARD, *map(str.lower, sources)}
     shown = (
         _shown(entry, source)
         for entry in entries
         for source in entry.sources
         if source.name.lower() in names
+        or (for_decision and entry.jwt and source is entry.sources[0])
     )
     return ordered(shown, key=sort_key)
 

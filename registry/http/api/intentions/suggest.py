@@ -161,15 +161,16 @@ class _Draft:
         rule, sources = verdict.rule, self._sources_of(destination)
         if rule and rule.permissions:
             return
-        if not (rule.action == ALLOW if rule else verdict.allowed):
+        if not verdict.access.allows_rest:
             self.notes.append(f"{pair} is left out, because it is denied: {verdict.reason}")
             return
         if not is_seen:
             self.notes.append(f"{pair} was not seen, but an upstream or a route leads there")
-        jwt = rule.jwt if rule else None
+        required = verdict.access.jwt
+        jwt = required[0] if required else None
         entry = self._entries.setdefault(destination.lower(), replace(_empty(destination), jwt=jwt))
         new = _source(source, destination, ALLOW)
-        if entry.jwt != jwt:
+        if entry.jwt != jwt or len(required) > 1:
             self.risks.append(f"{pair} cannot be added: the entry has another JWT requirement")
         elif (other := sources.setdefault((DEFAULT_NS, source.lower()), new).name) != source:
             self.risks.append(f"{pair} cannot be added: it differs only in case from {other}")
@@ -178,7 +179,7 @@ class _Draft:
         """Include the entry of ``*``. With ``denies``, it denies whatever has no intention."""
         sources = self._sources_of(WILDCARD)
         verdict = self._rules.decide(WILDCARD, WILDCARD, default_allow=self._default_allow)
-        if denies and (verdict.rule.action == ALLOW if verdict.rule else verdict.allowed):
+        if denies and verdict.access.allows_rest:
             self._entries.setdefault(WILDCARD, _empty(WILDCARD))
             sources[DEFAULT_NS, WILDCARD] = _source(WILDCARD, WILDCARD, "deny")
 

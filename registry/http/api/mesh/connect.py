@@ -231,7 +231,7 @@ async def authorize(request: Request) -> Reply[Authorization]:
     request.require("service", body.target, "write")
     answer = await request.server.read(MatchIntentions(body.target))
     verdict = rules.decide(
-        intentions_from(answer.value, identity.service),
+        intentions_from(answer.value, identity.service, for_decision=True),
         source=identity.service,
         destination=body.target,
         default_allow=request.config.default_allow,
@@ -267,6 +267,8 @@ def _reason(request: Request, verdict: rules.Verdict) -> str:
     """The ``Reason`` of an authorization, worded as in Consul."""
     rule = verdict.rule
     if not isinstance(rule, Intention):
+        if verdict.jwt_refusal:
+            return verdict.reason
         if request.config.has_intention_policy:
             return "Default intention policy"
         if not request.config.acl_enabled:

@@ -7,7 +7,7 @@ treated as unknown, because it can differ between datacenters.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -38,8 +38,13 @@ class IntentionChange(NamedTuple):
 
 class _Access(NamedTuple):
     action: str
+    """Empty, without permissions, for a source that falls through but must have a JWT."""
     permissions: tuple[Permission, ...] | None = None
     jwt: JWTRequirement | None = None
+
+    @property
+    def is_unlisted(self) -> bool:
+        return not self.action and not self.permissions
 
 
 ALLOW: Final = _Access("allow")
@@ -86,10 +91,9 @@ def _plain_order(changes: Sequence[IntentionChange]) -> list[IntentionChange] | 
         old, new = _rules(change.old), _rules(change.new)
         early, late = [], []
         for name in metered({WILDCARD, *old, *new, *old_fallback, *new_fallback}):
-            was, will = _of(old, name), _of(new, name)
-            ends = (was or _of(old_fallback, name), will or _of(new_fallback, name))
-            early.append(_harm(will or _of(old_fallback, name), ends))
-            late.append(_harm(was or _of(new_fallback, name), ends))
+            ends = (_combined(old, old_fallback, name), _combined(new, new_fallback, name))
+            early.append(_harm(_combined(new, old_fallback, name), ends))
+            late.append(_harm(_combined(old, new_fallback, name), ends))
         if min(max(early), max(late)) == OPENS:
             return None
         (first if max(early) <= max(late) else last).append(change)
@@ -99,7 +103,20 @@ def _plain_order(changes: Sequence[IntentionChange]) -> list[IntentionChange] | 
 HARMLESS, INTERRUPTS, OPENS = range(3)
 
 
-def _harm(between: _Access | None, ends: tuple[_Access | None, _Access | None]) -> int:
+def _combined(rules: _Rules, fallback: _Rules, source: str) -> Hashable:
+    """All that the access of ``source`` depends on, in an entry and in that of the wildcard."""
+    access, below = _of(rules, source), _of(fallback, source)
+    if access is None:
+        return below
+    if access.is_unlisted:
+        return DENY if below == DENY else (access, below)
+    if access.permissions and access.permissions[-1].action == DENY.action:
+        wildcards_deny = DENY in (below, fallback.get(WILDCARD))
+        return access, rules.get(WILDCARD), wildcards_deny, below.jwt if below else None
+    return access
+
+
+def _harm(between: Hashable, ends: tuple[Hashable, Hashable]) -> int:
     if between in ends:
         return HARMLESS
     if between != DENY and ALLOW not in ends:
@@ -114,6 +131,8 @@ def _rules(entry: ServiceIntentions | None) -> _Rules:
             if source.ns in {DEFAULT_NS, WILDCARD}:
                 access = _Access(source.action, source.permissions or None, entry.jwt)
                 rules[source.name] = DENY if source.action == DENY.action else access
+        if entry.jwt:
+            rules.setdefault(WILDCARD, _Access("", None, entry.jwt))
     return rules
 
 
@@ -130,10 +149,14 @@ def _common(one: _Access | None, other: _Access | None) -> _Access | None:
 
 def _narrowed(change: IntentionChange, both: dict[str, _Access | None]) -> ServiceIntentions:
     """The entry with the rules ``both``. It denies where an entry cannot express one."""
-    rules = {name: each for name, each in both.items() if each} or dict.fromkeys(both, DENY)
+    rules = {name: each for name, each in both.items() if each}
+    if all(each.is_unlisted for each in rules.values()):  # an entry needs a source
+        rules = dict.fromkeys(both, DENY)
     jwt = next((each.jwt for _, each in sorted(rules.items()) if each.jwt), None)
     sources = []
     for name, access in sorted(rules.items()):
+        if access.is_unlisted and access.jwt == jwt:
+            continue
         action, permissions, _ = access if access.jwt in (None, jwt) else DENY
         rank = precedence(name, change.entry.name)
         sources.append(

@@ -50,7 +50,7 @@ async def test_a_resolver_prints_its_timeout_first(agent):
         ("&path=/x%252Fy&header=x-user:eve", False, None),
         ("&path=/x&header=x_user:eve", False, None),
         ("&path=/x&header=x-user:eve", True, 1),
-        ("&path=/x", True, None),
+        ("&path=/x", False, None),
         ("&method=put&header=X-User:%20eve", True, 1),
     ],
 )

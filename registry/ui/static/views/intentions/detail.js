@@ -10,6 +10,7 @@ import { read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
 import { httpMatch, sameName } from "../../core/format.js";
 import { hasParam, navigate, param, to } from "../../core/location.js";
+import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
 import { serviceLink } from "../services.js";
 import { readEntry, review } from "./change.js";
@@ -58,8 +59,28 @@ const SHOWN = [
 ];
 const USUAL = { SourceNS: "default", DestinationNS: "default", SourceType: "consul", DefaultPort: 0 };
 
-/** @param {Intention} rule */
-function details(rule) {
+/**
+ * What happens to a request that none of the permissions of `rule` matches.
+ * @param {Intention} rule
+ * @param {Intention[]} all
+ */
+function unmatched(rule, all) {
+  const wildcards = all.filter(
+    (each) =>
+      each.Precedence < rule.Precedence &&
+      ["*", rule.SourceName].includes(each.SourceName) &&
+      (each.DestinationName === "*" || sameName(each.DestinationName, rule.DestinationName)),
+  );
+  const isComplete = rule.Permissions?.at(-1)?.Action === "allow";
+  if (isComplete || !settings.defaultAllow || wildcards.some((each) => each.Action === "deny")) return "denied";
+  return "allowed, unless a wildcard intention denies them";
+}
+
+/**
+ * @param {Intention} rule
+ * @param {Intention[]} all
+ */
+function details(rule, all) {
   const end = (/** @type {string} */ name) => (name === "*" ? nameOf(name) : serviceLink(name));
   return [
     facts(
@@ -84,6 +105,7 @@ function details(rule) {
           ],
           rule.Permissions,
         ),
+        h("p", {}, `All other requests are ${unmatched(rule, all)}.`),
       ),
   ];
 }
@@ -117,7 +139,7 @@ export function intention(signal, id) {
     live(signal, [sources.intentions], (all) => {
       const rule = all.find((each) => sameName(each.SourceName, source) && sameName(each.DestinationName, destination));
       return rule
-        ? details(rule)
+        ? details(rule, all)
         : empty("Intention not found", link("Create it", to(["intentions", "create"], { source, destination })));
     }),
   ];

@@ -7,8 +7,8 @@ import { h, replace } from "../../core/dom.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { readEntry, review, saveCommand, sourceOf } from "./change.js";
-import { addressOf, DEFAULT_RULE } from "./list.js";
-import { kept, permissionsEditor } from "./permissions.js";
+import { addressOf } from "./list.js";
+import { kept, permissionsEditor, UNMATCHED_RULE } from "./permissions.js";
 
 /**
  * The fields for a source and a destination, which suggest the names of services.
@@ -62,7 +62,7 @@ export function editor(signal, from, until, stored) {
     "fieldset",
     {},
     h("legend", {}, "HTTP permissions"),
-    h("p", { class: "hint" }, `The first match decides. ${DEFAULT_RULE.replace("intention", "permission")}`),
+    h("p", { class: "hint" }, `The first match decides. ${UNMATCHED_RULE}`),
     permissions.fields,
   );
   /** The destination's entry, and the intention in it, as the user has last seen them. */

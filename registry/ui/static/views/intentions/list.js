@@ -11,7 +11,7 @@ import { to } from "../../core/location.js";
 import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
 
-export const DEFAULT_RULE = `Traffic that no intention matches is ${settings.defaultAllow ? "allowed" : "denied"}.`;
+const DEFAULT_RULE = `Traffic that no intention matches is ${settings.defaultAllow ? "allowed" : "denied"}.`;
 
 /** @param {string} name */
 export const nameOf = (name) => (name === "*" ? "All services (*)" : name);

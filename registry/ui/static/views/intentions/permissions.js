@@ -4,6 +4,11 @@ import { inline, remaining } from "../../components/fields.js";
 import { checkbox, field, input, items, option, row, select } from "../../components/form.js";
 import { button } from "../../components/page.js";
 import { h } from "../../core/dom.js";
+import { settings } from "../../core/session.js";
+
+export const UNMATCHED_RULE = settings.defaultAllow
+  ? "Other requests are denied, unless the last permission is a deny and no wildcard intention denies them."
+  : "Other requests are denied.";
 
 const PATHS = /** @type {const} */ ({ PathPrefix: "Prefix", PathExact: "Exact", PathRegex: "Regular expression" });
 const MATCHERS = /** @type {const} */ (["Exact", "Prefix", "Suffix", "Contains", "Regex", "Present"]);
