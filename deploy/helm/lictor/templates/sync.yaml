@@ -51,14 +51,19 @@ spec:
           {{- include "lictor.container" . | nindent 10 }}
           command: [dumb-init, --, sh, -c, 'until [ -s /credentials/token ]; do sleep 1; done; exec lictor sync kubernetes "$@"', sh]
           args:
-            - -k8s-write-namespace={{ .Release.Namespace }}
-            - -add-k8s-namespace-suffix
             - -deny-k8s-namespace=kube-system
             - -deny-k8s-namespace=kube-public
             - -deny-k8s-namespace={{ .Release.Namespace }}
-            - -node-port-sync-type=ExternalFirst
-            - -critical-after=2m
-            - -listen=:8080
+            {{- /* The sync refuses a repeated flag, so sync.args replace these defaults. */}}
+            {{- $given := list }}
+            {{- range .Values.sync.args }}
+            {{- $given = append $given (regexFind "^-+[^=]+" (toString .) | trimAll "-") }}
+            {{- end }}
+            {{- range list (print "k8s-write-namespace=" .Release.Namespace) "add-k8s-namespace-suffix" "node-port-sync-type=ExternalFirst" "critical-after=2m" "listen=:8080" }}
+            {{- if not (has (regexFind "^[^=]+" .) $given) }}
+            - -{{ . }}
+            {{- end }}
+            {{- end }}
             {{- range .Values.sync.args }}
             - {{ quote . }}
             {{- end }}
