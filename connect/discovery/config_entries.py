@@ -494,7 +494,9 @@ class LinkedService(Record, frozen=True, kw_only=True):
     key_file: str = ""
     """The file with the private key of ``CertFile``."""
     sni: str = ""
-    """The server name to send and verify. Without it, any certificate of that CA is accepted."""
+    """The server name to send and verify. By default, each instance needs a certificate for its
+    registered host name or IP address.
+    """
     disable_auto_host_rewrite: bool = False
     """Keep the caller's ``Host`` header. Otherwise it becomes the instance's host name, if it has
     one.

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from lictor.connect.intentions.jwt_authn import listed_keys
 from lictor.connect.intentions.jwt_config import JWTProvider
 
-from .config_entries import TerminatingGateway
 from .gateway_entries import APIGateway
 
 
@@ -21,10 +20,6 @@ def exposures(entry: object) -> Iterator[str]:
                     f"anyone who reaches port {listener.port} can choose its client address and"
                     " scheme; set TrustedProxies.CIDRs"
                 )
-    elif isinstance(entry, TerminatingGateway):
-        for link in entry.services or ():
-            if link.ca_file and not link.sni:
-                yield f'any certificate of the CAFile passes for "{link.name}"; set SNI'
     elif isinstance(entry, JWTProvider) and _has_signing_key(entry):
         yield (
             "every service can read the secret key in JSONWebKeySet.Local.JWKS and sign tokens"

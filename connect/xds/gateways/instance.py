@@ -167,22 +167,34 @@ def for_names(names: Iterable[str], chain: JSON) -> JSON:
 
 
 def plain_cluster(
-    gateway: Gateway, name: str, endpoints: tuple[Endpoint, ...], members: JSON
+    gateway: Gateway,
+    name: str,
+    endpoints: tuple[Endpoint, ...],
+    members: JSON,
+    *,
+    is_inline: bool = False,
 ) -> Iterator[Part]:
-    """A cluster without the mesh's TLS; ``members`` override its settings."""
+    """A cluster without the mesh's TLS; ``members`` override its settings.
+
+    The cluster lists its ``endpoints`` itself with ``is_inline``, or if one has a host name.
+    """
     timeout = number(gateway.snapshot.config, "connect_timeout_ms", 5000) / 1000
-    by_name = endpoints if len(with_ip(endpoints)) < len(endpoints) else ()
-    yield Part(f"cluster {name}", _plain_cluster, (name, timeout, by_name, members))
-    if not by_name:
+    has_names = len(with_ip(endpoints)) < len(endpoints)  # EDS can only carry IP addresses
+    inline = endpoints if is_inline or has_names else None
+    yield Part(f"cluster {name}", _plain_cluster, (name, timeout, inline, members))
+    if inline is None:
         yield Part(f"endpoints {name}", endpoints_resource, (name, endpoints))
 
 
 def _plain_cluster(
-    name: str, timeout: float, by_name: tuple[Endpoint, ...], members: JSON
+    name: str, timeout: float, inline: tuple[Endpoint, ...] | None, members: JSON
 ) -> Built:
     config = clusters.eds_cluster(name, timeout)
     config["circuit_breakers"] = clusters.circuit_breakers()
-    if by_name:  # EDS can only carry IP addresses
-        config |= {"type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED"}
-        config |= {"eds_cluster_config": None, "load_assignment": assignment(name, by_name)}
+    if inline is not None:
+        config |= {"eds_cluster_config": None, "load_assignment": assignment(name, inline)}
+        if len(with_ip(inline)) < len(inline):
+            config |= {"type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED"}
+        else:  # Envoy would rewrite the Host header to an IP address that it has resolved
+            config["type"] = "STATIC"
     yield Definition(CLUSTER, config | members)

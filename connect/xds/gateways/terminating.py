@@ -13,7 +13,6 @@ from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import service_sni
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
-    DirectionalTLS,
     EnvoyExtension,
     InstanceRateLimits,
     LinkedService,
@@ -46,7 +45,7 @@ from lictor.connect.xds.resources.authorization import (
     mesh_filter_chain,
     revocation_part,
 )
-from lictor.connect.xds.resources.base import HTTP2, HTTP_PROTOCOLS, duration, extension
+from lictor.connect.xds.resources.base import HTTP_PROTOCOLS, duration, extension
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.routes import (
@@ -69,6 +68,7 @@ from .instance import (
     plain_cluster,
     registration,
 )
+from .linked_tls import file_secrets, tls_members, verifies_each_instance
 from .watcher import Inputs
 
 
@@ -147,10 +147,13 @@ def parts(inputs: Inputs) -> list[Part] | None:
             gateway.added.http + added.http,
         )
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
-        found.append(Part(f"files {name}", _file_secrets, (link,)))
-        members = _cluster_members(link, snapshot.public.protocol, resolver)
+        found.append(Part(f"files {name}", file_secrets, (link,)))
+        members = _cluster_members(snapshot.public.protocol, resolver)
         for sni, endpoints in targets.items():
-            found += plain_cluster(gateway, sni, endpoints, members)
+            secured = members | tls_members(link, snapshot.public.protocol, sni, endpoints)
+            found += plain_cluster(
+                gateway, sni, endpoints, secured, is_inline=verifies_each_instance(link)
+            )
             found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link, balancer)))
     policies = ((each.destination, each.policy) for each in served)
     found.append(revocation_part(gateway.context, policies))
@@ -222,30 +225,11 @@ def _notes(snapshot: Snapshot, public: Public, link: LinkedService) -> Iterator[
         yield f"{where}: RateLimits and MaxInboundConnections have no effect at a gateway"
 
 
-def _file_secrets(link: LinkedService) -> Iterator[Definition]:
-    """The secrets with the CA and with the client certificate, as far as it has them."""
-    if link.ca_file:
-        yield tls.ca_file_secret(link.ca_file)
-        if link.cert_file:
-            yield tls.certificate_files_secret(link.cert_file, link.key_file)
-
-
-def _cluster_members(link: LinkedService, protocol: str, resolver: ServiceResolver | None) -> JSON:
+def _cluster_members(protocol: str, resolver: ServiceResolver | None) -> JSON:
     members = clusters.protocol_options(protocol)
     members |= clusters.load_balancing("", resolver.load_balancer if resolver else None)
     members["outlier_detection"] = clusters.outlier_detection(Ejection())
-    if not link.ca_file:
-        return members
-    ca, *own = (each.name for each in _file_secrets(link))
-    common: JSON = {
-        "tls_params": tls.parameters(DirectionalTLS()),
-        **tls.verified_by(ca, [tls.host_san(link.sni)] if link.sni else []),
-        "tls_certificate_sds_secret_configs": [tls.sds(each) for each in own],
-        "alpn_protocols": ["h2"] if protocol in HTTP2 else None,
-    }
-    message = "transport_sockets.tls.v3.UpstreamTlsContext"
-    socket = extension("tls", message, common_tls_context=common, sni=link.sni)
-    return members | {"transport_socket": socket}
+    return members
 
 
 def _routes(sni: str, public: Public, link: LinkedService, balancer: LoadBalancer | None) -> Built:

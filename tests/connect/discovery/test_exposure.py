@@ -15,15 +15,10 @@ def behind(**proxies):
     return {"Listeners": [{"Port": 80, "Protocol": "http", "TrustedProxies": proxies}]}
 
 
-def linked(**fields):
-    return {"Services": [{"Name": "a", "CAFile": "/ca.pem"} | fields]}
-
-
 @pytest.mark.parametrize(
     ("kind", "exposed", "safe"),
     [
         ("api-gateway", behind(Hops=1), behind(Hops=1, CIDRs=["10.0.0.0/8"])),
-        ("terminating-gateway", linked(), linked(SNI="a.test")),
         (
             "jwt-provider",
             {"JSONWebKeySet": {"Local": {"JWKS": SECRET}}},
