@@ -141,7 +141,7 @@ def _check_audiences(audiences: set[str], settings: JWTSettings) -> None:
     if settings.bound_audiences:
         if audiences.isdisjoint(settings.bound_audiences):
             raise Refused("none of the JWT's audiences (aud) is in BoundAudiences")
-    elif audiences and not settings.oidc_discovery_url:  # every ID token has an audience
+    elif audiences:  # RFC 7519, section 4.1.3
         raise Refused("the JWT has an audience (aud), so the auth method needs BoundAudiences")
 
 

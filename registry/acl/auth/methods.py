@@ -43,7 +43,7 @@ class JWTSettings(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The accepted signing algorithms. Default: RS, PS, ES and EdDSA; with OIDC only RS256."""
     bound_audiences: tuple[str, ...] = ()
     """The claim ``aud`` must contain one of these. Without it, a token with ``aud`` is refused,
-    except with OIDC.
+    and every OIDC ID token has one.
     """
     bound_issuer: str = ""
     """What the claim ``iss`` must equal. Default: not checked."""
@@ -219,3 +219,11 @@ def public_key(text: str) -> PublicKey | None:
 def leeway(given: int, usual: float) -> float:
     """Convert a leeway from nanoseconds to seconds: 0 means ``usual``, negative means none."""
     return usual if given == 0 else min(max(given, 0), 2**63) / NANOSECONDS
+
+
+def lacks_audience(method: AuthMethod) -> bool:
+    """Whether a valid ``method`` takes OIDC ID tokens, and names no audience that they may have."""
+    settings = settings_of(method)
+    if not isinstance(settings, JWTSettings):
+        return False
+    return bool(settings.oidc_discovery_url) and not settings.bound_audiences

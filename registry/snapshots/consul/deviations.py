@@ -165,3 +165,8 @@ JWT_LIMITS: Final = _row(
     "1.8.7 ignores them with some key sources",
     "always enforces them",
 )
+OIDC_AUDIENCE: Final = _row(
+    "`OIDCDiscoveryURL` without `BoundAudiences` in an auth method",
+    "accepts a JWT for any audience",
+    "refuses every JWT that has an audience, until you set `BoundAudiences`",
+)

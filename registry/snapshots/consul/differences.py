@@ -27,6 +27,7 @@ from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.intentions.jwt_claims import is_scope, literal
 from lictor.connect.intentions.jwt_config import JWTProvider, ProviderReference
+from lictor.registry.acl.auth.methods import lacks_audience
 from lictor.registry.acl.proxy_settings import added_setting
 from lictor.registry.errors import Refused
 from lictor.registry.model.records import DEFAULT_WEIGHTS
@@ -215,3 +216,5 @@ def _in_acls(state: State) -> Iterator[Loss]:
     for method in state.auth_methods.rows.values():
         if any(map((method.config or {}).get, _JWT_LIMITS)):
             yield deviations.JWT_LIMITS.found_in("auth method", method.name)
+        if lacks_audience(method):
+            yield deviations.OIDC_AUDIENCE.found_in("auth method", method.name)

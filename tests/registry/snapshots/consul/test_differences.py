@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from support.consul_snapshots import (
+    AUTH_METHOD,
     CHECK,
     INDEXES,
     KEY,
@@ -165,6 +166,19 @@ def test_a_restore_interrupts_the_nodes_of_agents_only():
 def test_a_shadowed_rule_is_warned_of(first, second, count):
     body = {name: value for name, value in route(first, second).items() if name != "Kind"}
     assert len(shadowed_rules(read_entry("http-route", body))) == count
+
+
+@pytest.mark.parametrize(
+    ("config", "is_named"),
+    [
+        ({"OIDCDiscoveryURL": "https://id.example"}, True),
+        ({"oidcdiscoveryurl": "https://id.example", "BoundAudiences": []}, True),
+        ({"OIDCDiscoveryURL": "https://id.example", "BoundAudiences": ["lictor"]}, False),
+        ({"JWKSURL": "https://id.example/keys"}, False),
+    ],
+)
+def test_an_oidc_method_without_an_audience_is_imported_and_named(config, is_named):
+    assert bool(found(record(27, AUTH_METHOD | {"Config": config}))) == is_named
 
 
 def test_the_manual_has_the_table_that_the_report_uses():
