@@ -24,6 +24,7 @@ from lictor.registry.model.questions.base import Question
 from lictor.registry.state.view import View
 
 from . import suspension
+from .token_lookup import PrimaryDown, find_token
 from .token_resolver import Granted, resolve
 
 HIDDEN: Final = "<hidden>"
@@ -62,6 +63,16 @@ class Caller(msgspec.Struct, eq=False):
     def authorizer(self) -> Authorizer:
         """The token's authorizer."""
         return (self.resolved or self.granted).authorizer
+
+    @property
+    def created_at(self) -> int:
+        """When the token was made, in nanoseconds; 0 if that is not known."""
+        if not (self.granted.accessor and self._secret):
+            return 0
+        try:
+            return find_token(View(self.view.state), self._secret).token.created_at
+        except PrimaryDown:  # and the down policy allows everything
+            return 0
 
     def require(self, resource: Resource, name: str, access: Access) -> None:
         """Require ``access`` to the resource ``name``.

@@ -19,12 +19,13 @@ from lictor.registry.model.history import Retention
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.catalog import DumpNodes
 from lictor.registry.model.questions.history import PlanRollback, ReadChanges
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.model.questions.mesh import ListIntentions
 from lictor.registry.model.questions.wrappers import At, Filtered, Near, WithToken, plain_question
 from lictor.registry.model.responses import NodeServiceList, NodeWithServices
 from lictor.registry.state.commands.purge import refuse_purged
 from lictor.registry.state.commands.rollback import resolve as resolve_past
-from lictor.registry.state.coverage import Concerns, Coverage, everything
+from lictor.registry.state.coverage import Coverage, everything
 from lictor.registry.state.past import state_at
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
@@ -33,7 +34,7 @@ from lictor.runtime.imports import import_submodules
 from .acl_filter import Caller
 from .declarations import QUERIES, During
 from .handlers.coordinates import distance_from
-from .handlers.history import readable_by, subject_of, watch_history
+from .handlers.history import subject_of, visible_to, watch_history
 from .past_secrets import hide_secrets
 
 import_submodules(f"{__package__}.handlers")
@@ -103,8 +104,12 @@ def _at(view: View, question: At) -> object:
     live, inner = view.state, question.question
     plain = plain_question(inner)
     subject = subject_of(live, plain)
+    caller = _caller_of(live, inner)
+    if caller is not None and isinstance(plain, ReadKey):  # lists of keys filter themselves
+        caller.require("key", plain.key, "write")
     index = resolve_past(live, question.index, question.time, one_record=subject is not None)
-    coverage, alone = Coverage(live, index, _concerns(view, inner)), Coverage(live, index)
+    concerns = everything if caller is None else visible_to(caller, "write")
+    coverage, alone = Coverage(live, index, concerns), Coverage(live, index)
     view.state = state_at(coverage)
     try:
         hide_secrets(view, live, inner)
@@ -130,13 +135,13 @@ def _at(view: View, question: At) -> object:
     return value
 
 
-def _concerns(view: View, question: Question) -> Concerns:
-    """The keys that the token of ``question`` may read."""
+def _caller_of(state: State, question: Question) -> Caller | None:
+    """The caller with the token of ``question``; ``None`` if it has none."""
     while isinstance(question, Filtered | Near):
         question = question.question
     if not isinstance(question, WithToken):
-        return everything
-    return readable_by(Caller(View(view.state), question.secret, question.manner))
+        return None
+    return Caller(View(state), question.secret, question.manner)
 
 
 def _with_token(view: View, question: WithToken) -> object:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered, spend
@@ -33,7 +34,7 @@ from lictor.registry.state.view import View
 
 from .catalog import instance_health, service_health
 from .catalog_acl import may_read_instance
-from .history import readable_by, watch_history
+from .history import visible_to, watch_history
 
 MAX_EVENTS: Final = 256
 MAX_BYTES: Final = 4 << 20
@@ -45,8 +46,8 @@ def _readable(view: View, caller: Caller, question: ReadChanges, _: Matches) -> 
     for prefix in question.prefixes if caller.settings.lists_keys else ():
         caller.require("key", prefix, "list")
     names = tuple(name for name in question.services if allows("service", name, "read"))
-    changed_at = _permissions_changed_at(caller)
-    page = read_changes(view, question, readable_by(caller), names)
+    changed_at = _permissions_changed_at(caller, question.prefixes)
+    page = read_changes(view, question, visible_to(caller, "read"), names)
     if question.after is not None and question.after < changed_at <= page.through:
         is_current = view.index <= changed_at
         state = view.state if is_current else state_at(Coverage(view.state, changed_at))
@@ -55,13 +56,15 @@ def _readable(view: View, caller: Caller, question: ReadChanges, _: Matches) -> 
 
     def shown(event: ChangeEvent) -> ChangeEvent:
         keys, services = event.kv, event.services
+        # A reader gets only what it could have read at the time.
+        access: Access = "write" if event.index < changed_at else "read"
         return replace(
             event,
             kv=KeyDelta(
-                added=[e for e in metered(keys.added) if allows("key", e.key, "read")],
-                changed=[e for e in metered(keys.changed) if allows("key", e.key, "read")],
-                deleted=[key for key in metered(keys.deleted) if allows("key", key, "read")],
-                purged=[key for key in metered(keys.purged) if allows("key", key, "read")],
+                added=[e for e in metered(keys.added) if allows("key", e.key, access)],
+                changed=[e for e in metered(keys.changed) if allows("key", e.key, access)],
+                deleted=[key for key in metered(keys.deleted) if allows("key", key, access)],
+                purged=[key for key in metered(keys.purged) if allows("key", key, access)],
             ),
             services=ServiceDelta(
                 added=[row for row in metered(services.added) if may_read_instance(caller, row)],
@@ -75,10 +78,27 @@ def _readable(view: View, caller: Caller, question: ReadChanges, _: Matches) -> 
     return ChangePage(page.through, [e for e in map(shown, page.events) if not e.is_empty])
 
 
-def _permissions_changed_at(caller: Caller) -> int:
-    """The index of the last change to the caller's ACL records since its token was made, or 0."""
-    token, index = caller.view.state.tokens.rows.get(caller.granted.accessor), caller.view.acl_index
-    return index if token is None or index > token.create_index else 0
+def _permissions_changed_at(caller: Caller, prefixes: Iterable[str]) -> int:
+    """The index of the last change to the caller's ACL records.
+
+    It is 0 if that made the token, and the token may see the whole past below ``prefixes``.
+    """
+    state = caller.view.state
+    token, index = state.tokens.rows.get(caller.granted.accessor), caller.view.acl_index
+    sees_past = all(caller.authorizer.allows_all("key", prefix, "write") for prefix in prefixes)
+    if token is not None:
+        return 0 if sees_past and index <= token.create_index else index
+    if sees_past:
+        return index
+    return max(index, _index_at(state, caller.created_at))  # only the primary stores the token
+
+
+def _index_at(state: State, time: int) -> int:
+    """The last index at ``time``; 0 if the history begins later."""
+    try:
+        return state.history.resolve(0, time, now=state.index) if time else 0
+    except Gone:
+        return 0
 
 
 def _snapshot(view: View, question: ReadChanges, index: int) -> ChangeEvent:

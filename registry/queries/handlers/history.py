@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import AnyWithStatus
+from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.config_entries.verbatim import without_verbatim
@@ -53,7 +54,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
-from .kv import key_filter
+from .kv import key_filter, past_key_filter
 
 KV: Final = "kv"
 MAX_LIMIT: Final = 1000
@@ -70,13 +71,13 @@ def watch_history(view: View) -> None:
     view.acl_index = max(view.acl_index, view.state.history.extent.purged_at)  # its version
 
 
-def readable_by(caller: Caller) -> Concerns:
-    """Missing changes of a key that ``caller`` may not read do not concern it."""
+def visible_to(caller: Caller, access: Access) -> Concerns:
+    """Missing changes of a key do not concern a ``caller`` without that ``access`` to the key."""
 
     def concerns(key: str, is_prefix: bool) -> bool:  # noqa: FBT001 - see Concerns
         if is_prefix:
-            return caller.authorizer.allows_any("key", "read", prefix=key)
-        return caller.authorizer.allows("key", key, "read")
+            return caller.authorizer.allows_any("key", access, prefix=key)
+        return caller.authorizer.allows("key", key, access)
 
     return concerns
 
@@ -161,7 +162,7 @@ def _largest(commits: list[Commit]) -> tuple[HistoryUsage, ...]:
 
 def _require_object(caller: Caller, question: ListRevisions, value: list[Revision]) -> object:
     if question.kind == KV:
-        caller.require("key", question.name, "read")
+        caller.require("key", question.name, "write")
         return value
     require_entry_read(caller.authorizer, question.kind, question.name)
     state = caller.view.state
@@ -278,10 +279,10 @@ def _status_changes(view: View, key: Hashable, service: str) -> Iterator[StatusC
 
 def _plan_for(view: View, caller: Caller, question: PlanRollback, _: Matches) -> RollbackPlan:
     if not question.recurse:
-        caller.require("key", question.key, "read")
+        caller.require("key", question.key, "write")
         return plan_rollback(view, question)
-    sees = key_filter(caller, question.key)
-    plan = plan_rollback(view, question, readable_by(caller))
+    sees = past_key_filter(caller, question.key)
+    plan = plan_rollback(view, question, visible_to(caller, "write"))
     return RollbackPlan(to=plan.to, changes=tuple(c for c in metered(plan.changes) if sees(c.key)))
 
 
@@ -302,9 +303,19 @@ def plan_rollback(
 
 
 def _events_for(view: View, caller: Caller, question: ListKeyEvents, _: Matches) -> KeyEvents:
-    if not caller.authorizer.allows_any("key", "read", prefix=question.prefix):
-        caller.require("key", question.prefix, "read")
-    return list_key_events(view, question, key_filter(caller, question.prefix), readable_by(caller))
+    """Events have no values. A reader gets those of the keys that exist, and a writer all."""
+    prefix = question.prefix
+    if question.only_deleted:
+        sees_past = past_key_filter(caller, prefix)
+        return list_key_events(view, question, sees_past, visible_to(caller, "write"))
+    if not caller.authorizer.allows_any("key", "read", prefix=prefix):
+        caller.require("key", prefix, "read")
+    may_read, may_write = key_filter(caller, prefix), key_filter(caller, prefix, "write")
+
+    def sees(key: str) -> bool:
+        return may_read(key) if key in view.state.kv.rows else may_write(key)
+
+    return list_key_events(view, question, sees, visible_to(caller, "read"))
 
 
 @query(acl=During(_events_for), since_rpc=10)

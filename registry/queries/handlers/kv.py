@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 from typing_extensions import override
 
+from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.limits.budget import metered, spend
@@ -19,6 +20,7 @@ from lictor.registry.queries.acl_filter import Caller, RowsNamed, requires
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.row_source import Range, RowSource
 from lictor.registry.queries.rows import Key
+from lictor.registry.state.past import PastTable
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
@@ -36,8 +38,8 @@ def read_key(view: View, question: ReadKey) -> KVEntry | None:
     return entry
 
 
-def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
-    """A predicate for the readable keys below ``prefix``.
+def key_filter(caller: Caller, prefix: str, access: Access = "read") -> Callable[[str], bool]:
+    """A predicate for the keys below ``prefix`` to which the caller has ``access``.
 
     Raises:
         PermissionDenied: the caller may not list the prefix.
@@ -47,7 +49,7 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
     allows = caller.authorizer.allows
 
     def sees(key: str) -> bool:
-        if allows("key", key, "read"):
+        if allows("key", key, access):
             return True
         caller.note_filtered()
         return False
@@ -55,17 +57,36 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
     return sees
 
 
+def past_key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
+    """A predicate for the keys below ``prefix`` whose past the caller may see.
+
+    That takes ``key:write``, as a rollback does: a value that was deleted or replaced was never
+    meant for those who may read the key today.
+
+    Raises:
+        PermissionDenied: the caller may write no key below the prefix, or may not list it.
+    """
+    if not caller.authorizer.allows_any("key", "write", prefix=prefix):
+        caller.require("key", prefix, "write")
+    return key_filter(caller, prefix, "write")
+
+
 def _readable_keys(
     view: View, caller: Caller, question: ListKeys | NameKeys, matches: Matches
 ) -> list[KVEntry] | list[str]:
-    sees: Callable[[str], bool] | None = key_filter(caller, question.prefix)
-    if caller.authorizer.readable("key").has_all(question.prefix):
-        sees = None
+    sees: Callable[[str], bool] | None
+    access: Access
+    if type(view.state.kv) is PastTable:
+        sees, access = past_key_filter(caller, question.prefix), "write"
+    else:
+        sees, access = key_filter(caller, question.prefix), "read"
+        if caller.authorizer.readable("key").has_all(question.prefix):
+            sees = None
     if isinstance(question, ListKeys):
         return _select_entries(view, question, sees, matches)
 
     def sees_below(prefix: str) -> bool:
-        return caller.authorizer.allows_any("key", "read", prefix=prefix)
+        return caller.authorizer.allows_any("key", access, prefix=prefix)
 
     return _select_names(view, question, sees, sees_below, matches)
 

@@ -276,6 +276,10 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     )
     # On by default since 1.9.
     assert ours.pop("EnableCentralServiceConfig") is not theirs.pop("EnableCentralServiceConfig")
+    assert (ours.pop("ACLEnableTokenPersistence"), theirs.pop("ACLEnableTokenPersistence")) == (
+        True,
+        False,
+    )
     assert (ours.pop("Version"), theirs.pop("Version")) == ("1.22.0", "1.8.7")
     assert (ours.pop("DefaultIntentionPolicy"), ours.pop("AutoReloadConfig")) == ("", False)
     assert (ours.pop("GRPCTLSAddrs"), ours.pop("GRPCTLSPort")) == ([], -1)

@@ -198,6 +198,7 @@ async def test_an_agent_without_a_token_reports_the_requests_of_known_tokens(clu
 async def test_todays_permissions_apply_to_the_past_at_every_agent(cluster):
     for key, value in (("a/x", b"1"), ("b", b"1"), ("a/x", b"2")):
         await cluster.request("c", "PUT", f"/v1/kv/{key}", value, token=WRITER)
+    await cluster.apply(policy(READER, 'key_prefix "a/" { policy = "write" }'))
     revisions = await cluster.get("c", f"/v1/lictor/history/kv/a/x?token={READER}")
     assert [each["Accessor"] for each in revisions] == [accessor(WRITER)] * 2
     then = revisions[0]["Index"] - 1
@@ -210,8 +211,8 @@ async def test_todays_permissions_apply_to_the_past_at_every_agent(cluster):
         for method, path, status in (
             ("GET", f"/v1/kv/b?at={then}", 403),
             ("GET", "/v1/lictor/history/kv/b", 403),
-            ("DELETE", "/v1/lictor/history/kv/a/x", 403),
-            ("PUT", f"/v1/lictor/rollback/kv/a/x?to={then}&cas=999", 403),
+            ("DELETE", "/v1/lictor/history/kv/b", 403),
+            ("PUT", f"/v1/lictor/rollback/kv/b?to={then}&cas=999", 403),
             ("GET", "/v1/kv/a/x?at=1", 410),
             ("GET", "/v1/kv/a/x?at=2001-01-01T00:00:00+01:00", 410),
             ("GET", "/v1/kv/a/x?at=yesterday", 400),

@@ -59,7 +59,7 @@ def read_status(request: Request) -> ReadHistoryStatus:
     return ReadHistoryStatus()
 
 
-@route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", reads=BLOCKING, query=("limit",))
+@route("GET", "/v1/lictor/history/kv/{key}", acl="key:write", reads=BLOCKING, query=("limit",))
 def list_key_revisions(request: Request) -> ListRevisions:
     """List a key's revisions, newest first."""
     return ListRevisions(KV, request.required(MISSING_KEY), limit_of(request))
@@ -80,7 +80,7 @@ def list_folder_changes(request: Request) -> ListKeyEvents:
 @route(
     "GET",
     "/v1/lictor/history/deleted/{prefix}",
-    acl="key:read",
+    acl="key:write",
     reads=BLOCKING,
     query=("limit", "page"),
 )
@@ -126,7 +126,7 @@ def read_timeline(request: Request) -> ReadTimeline:
 
 
 @route(
-    "GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", reads=BLOCKING, query=("to", "recurse")
+    "GET", "/v1/lictor/rollback/kv/{key}", acl="key:write", reads=BLOCKING, query=("to", "recurse")
 )
 def plan_rollback(request: Request) -> PlanRollback:
     """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""

@@ -102,7 +102,7 @@ export const revisions = (subject, limit, needs) => ({
 export const keyEvents = (list, prefix, page) => ({
   path: `lictor/history/${list}/${prefix}`,
   query: { limit: 100, page },
-  needs: "key:read or key:list",
+  needs: list === "deleted" ? "key:write" : "key:read or key:list",
 });
 
 /** @type {(name: string, limit: number) => Source<StatusChange[]>} */

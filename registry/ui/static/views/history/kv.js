@@ -94,7 +94,7 @@ export async function rollBack(signal, name, moment, recurse) {
 /** @type {View} */
 export function keyHistory(signal, key) {
   return revisions(signal, {
-    source: sources.revisions(`kv/${key}`, limit() + 1, "key:read"),
+    source: sources.revisions(`kv/${key}`, limit() + 1, "key:write"),
     permission: ["key", key],
     text: (revision) => asText(revision.KV),
     rollBack: (index) => rollBack(signal, key, index, false),
