@@ -69,6 +69,11 @@ def check_type(rules: CheckRules) -> str:
     return next((kind for kind, applies in CHECK_TYPES if applies(rules)), "ttl")
 
 
+def is_script(rules: CheckRules) -> bool:
+    """Whether the check runs a command, on the host or in a container."""
+    return check_type(rules) in {"script", "docker"}
+
+
 def check_problem(rules: CheckRules) -> str:
     """What is wrong with how a check is to be run; empty when nothing is."""
     alias = bool(rules.alias_node or rules.alias_service)
@@ -83,6 +88,10 @@ def check_problem(rules: CheckRules) -> str:
         return "it needs a positive TTL, or something to run such as HTTP, TCP or Args"
     if not run and alias and rules.ttl > 0:
         return "an alias check follows its target; remove TTL"
+    # a Docker check is a script check in a container
+    kinds = [kind for kind, applies in CHECK_TYPES if kind != "docker" and applies(rules)]
+    if len(kinds) > 1:
+        return f"it has the types {' and '.join(kinds)}; define one check for each"
     return _limit_problem(rules)
 
 
@@ -158,7 +167,7 @@ def validate_scripts(
     """Raise Refused for disabled script checks; ``local`` means from configuration files."""
     if remote_allowed or (local and local_allowed):
         return
-    if not any(check_type(rules) in {"script", "docker"} for rules in checks):
+    if not any(map(is_script, checks)):
         return
     if local:
         raise Refused(

@@ -41,7 +41,6 @@ def self_check(
     return SelfCheck(
         open_server_port=why and f"its server port {config.listeners.rpc.text} is open: {why}",
         open_api=remote[0] if remote and is_open else "",
-        anonymous_scripts=config.enable_script_checks and is_open,
         connect_enabled=config.connect.enabled,
         foreign_agents=foreign,
         diverged=_diverged(config, disk),

@@ -16,16 +16,6 @@ from .raft_timing import max_election_timeout
 from .security import ACLConfig
 
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
-_DANGEROUS: Final = (
-    "enable_script_checks lets any caller of the HTTP API run commands on this host. Replace it "
-    "by enable_local_script_checks, or restrict callers with ACLs or "
-    "http_config.allow_write_http_from."
-)
-_CHECK_TYPES: Final = {
-    "grpc": "GRPC", "http": "HTTP", "tcp": "TCP", "udp": "UDP", "alias_service": "AliasService",
-    "args": "Args", "h2ping": "H2PING", "os_service": "OSService",
-}  # fmt: skip
-"""The keys that select a check's type, and their API names, in order of precedence."""
 
 
 def notices(config: AgentConfig, *, is_enrolled: bool = False) -> Iterator[str]:
@@ -39,12 +29,6 @@ def notices(config: AgentConfig, *, is_enrolled: bool = False) -> Iterator[str]:
             "performance.rpc_hold_timeout is shorter than an election, which can take "
             f"{election:g}s: requests can fail while a leader is replaced"
         )
-    if (
-        config.enable_script_checks
-        and not config.acl.enabled
-        and not config.http_config.allow_write_http_from
-    ):
-        yield _DANGEROUS
     if config.auto_encrypt.allow_tls and not config.tls.internal_rpc.verify_incoming:
         yield (
             "auto_encrypt.allow_tls issues certificates, but this server does not ask for them. "
@@ -132,8 +116,6 @@ def _about_checks(config: AgentConfig) -> Iterator[str]:
         yield no_effect("server_name", "Only `enable_agent_tls_for_checks` uses it.")
     for service in config.services:
         yield from about_service(service)
-    for check in config.checks:
-        yield from _several_types(check, f'check "{check.get("Name", "")}"')
 
 
 def about_service(service: Mapping[str, Any]) -> Iterator[str]:
@@ -142,14 +124,6 @@ def about_service(service: Mapping[str, Any]) -> Iterator[str]:
         yield f'service "{name}": the white space around its name is part of the name'
     if warning := id_warning("service", service.get("ID") or name):
         yield warning
-    for check in (service.get("Check", {}), *service.get("Checks", ())):
-        yield from _several_types(check, f'a check of service "{service.get("Name", "")}"')
-
-
-def _several_types(check: Mapping[str, Any], label: str) -> Iterator[str]:
-    first, *others = [key for key, field in _CHECK_TYPES.items() if check.get(field)] or [""]
-    for other in others:
-        yield f'{label} has both "{first}" and "{other}": "{other}" has no effect'
 
 
 def _about_servers(config: AgentConfig) -> Iterator[str]:

@@ -79,7 +79,6 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "server-port-open": cluster.open_server_ports,
         "acl-bootstrap-open": cluster.open_bootstrap,
         "http-api-open": cluster.open_apis,
-        "script-checks-open": cluster.remote_script_checks,
         "gateway-wildcard-wide": compatibility.wide_wildcards,
         "policy-repeats-key": compatibility.repeated_keys,
         "binding-rule-any-namespace": logins.rules_without_namespace,

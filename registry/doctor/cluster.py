@@ -368,14 +368,3 @@ def open_apis(facts: Facts) -> Iterator[Finding]:
                 f"any host that reaches {check.open_api} can write",
                 "Enable ACLs with default_policy = deny, or bind client_addr to loopback.",
             )
-
-
-def remote_script_checks(facts: Facts) -> Iterator[Finding]:
-    """Script checks cannot be registered anonymously."""
-    for node, check in self_checks(facts):
-        if check.anonymous_scripts:
-            yield error(
-                node,
-                "enable_script_checks lets any caller of its API run commands on the host",
-                "Use enable_local_script_checks, or enable ACLs with default_policy = deny.",
-            )

@@ -23,7 +23,7 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     open_api: str = ""
     """An address at which other hosts can write without a token; empty if there is none."""
     anonymous_scripts: bool = False
-    """Whether a script check can be registered without a token."""
+    """Unused. Only agents of 0.6.0 and earlier set it."""
     connect_enabled: bool = False
     certificates: dict[str, int] = msgspec.field(default_factory=dict)
     """By file, when its certificate or CA expires, as a Unix time; 0 if it is unreadable."""

@@ -184,7 +184,7 @@ CHECKS: list[dict[str, Any]] = [
     ttl(SuccessBeforePassing=-1, FailuresBeforeCritical=3),
     ttl(DeregisterCriticalServiceAfter="-1s", Timeout="-1s"),
     {"HTTP": "http://127.0.0.1:1", "Interval": "1h", "Header": {"a": ["b"]}, "Method": "PUT"},
-    {"TCP": "127.0.0.1:1", "Interval": "1h", "GRPC": "127.0.0.1:1"},
+    {"TCP": "127.0.0.1:1", "Interval": "1h"},
 ]
 
 REQUESTS: list[tuple[str, str, Any]] = [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations
 from typing import Any
 
 import msgspec
@@ -310,3 +311,17 @@ def test_scripts_run_where_allowed(local, local_allowed, remote_allowed):
 def test_no_type_is_named_twice():
     kinds = [kind for kind, _ in CHECK_TYPES]
     assert len(set(kinds)) == len(kinds)
+
+
+TARGETS = {
+    "HTTP": "http://x", "TCP": "x:1", "UDP": "x:1", "GRPC": "x:1", "H2PING": "x:1", "Args": ["a"],
+    "OSService": "x", "AliasService": "x",
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("interval", [0, 5])
+def test_a_check_with_two_types_is_refused(interval):
+    for pair in combinations(TARGETS.items(), 2):
+        with pytest.raises(InvalidRequest):
+            validate_check(check({"Name": "c", "Interval": interval, **dict(pair)}))
+    validate_check(check({"Name": "c", "Interval": 5, "DockerContainerID": "d", "Args": ["a"]}))

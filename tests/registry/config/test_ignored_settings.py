@@ -134,7 +134,6 @@ def test_a_no_op_value_is_accepted_without_a_warning(text):
         ('server_name = "a"', '"server_name"'),
         ("raft_boltdb { NoFreelistSync = true }", '"raft_boltdb.NoFreelistSync"'),
         ('snapshot_agent { aws_storage { s3_bucket = "b" } }', '"snapshot_agent.aws_storage"'),
-        ('check { name = "a" http = "h" tcp = "t" interval = "1s" }', '"tcp" has no effect'),
         ('{"service": {"name": "a"}, "service": {"name": "b"}}', '"service" is given twice'),
         ('domain = "a"\ndomain = "b"', 'line 2, column 1: the key "domain" is given twice'),
     ],

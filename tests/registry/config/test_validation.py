@@ -170,11 +170,6 @@ def test_dev_mode_needs_no_data_directory():
             (Mentions("node_name ... DNS ... 63"),),
         ),
         (
-            "enable_script_checks = true",
-            (Mentions("enable_local_script_checks"),),
-        ),
-        ("enable_script_checks = true acl { enabled = true }", ()),
-        (
             "server = true audit { enabled = true }",
             (Mentions('"audit" ... Enterprise'),),
         ),

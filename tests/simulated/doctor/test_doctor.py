@@ -285,10 +285,6 @@ async def test_a_server_of_an_older_format_is_version_skew(cluster, monkeypatch)
         ({"encrypt_verify_incoming": False}, ["server-port-open"]),
         ({"http_config.allow_write_http_from": None}, ["http-api-open"]),
         (
-            {"http_config.allow_write_http_from": None, "enable_script_checks": True},
-            ["script-checks-open", "http-api-open"],
-        ),
-        (
             {"connect.ca_config": {"root_cert_ttl": "600h", "intermediate_cert_ttl": "300h"}},
             ["ca-root-expiring"],
         ),

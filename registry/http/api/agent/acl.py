@@ -7,6 +7,7 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence, Sized
+from ipaddress import ip_address
 from typing import Any
 
 from lictor import phrases
@@ -17,11 +18,12 @@ from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.agent.definitions import node_service, service_checks
 from lictor.registry.agent.mesh.sidecar import with_sidecar
 from lictor.registry.agent.responses import AgentMember
+from lictor.registry.agent.validation import is_script
 from lictor.registry.compat.url import quoted
-from lictor.registry.errors import Refused
+from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.acl import ANONYMOUS_ID
-from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
+from lictor.registry.model.definitions import CheckDefinition, CheckRules, ServiceDefinition
 
 
 def _require_write(request: Request, resource: Resource, name: str) -> None:
@@ -150,6 +152,28 @@ def require_new_check(request: Request, definition: CheckDefinition) -> None:
     known = request.agent.owner_of(definition.id or definition.name)
     if known is not None:
         _require_owner(request, known)
+
+
+def require_script_caller(request: Request, checks: Iterable[CheckRules]) -> None:
+    """Deny a script check from another host, unless a token or a listed address identifies it.
+
+    Call it after the registration is authorized, which denies an unknown token.
+    """
+    config = request.config
+    has_token = config.acl_enabled and request.sent_token not in {"", "anonymous"}
+    if has_token or config.allow_write_from or not any(map(is_script, checks)):
+        return
+    if request.remote and not _is_loopback(request.remote):
+        raise PermissionDenied(
+            f"{phrases.PERMISSION_DENIED}: to register a script check from another host, send an "
+            "ACL token, or list that host in the agent's http_config.allow_write_http_from. The "
+            "agent also needs enable_script_checks"
+        )
+
+
+def _is_loopback(peer: str) -> bool:
+    address = ip_address(peer)
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def require_check(request: Request, check_id: str) -> None:

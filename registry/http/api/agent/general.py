@@ -262,6 +262,8 @@ async def register_service(request: Request) -> Reply[Empty]:
         input_limits.check_copies(service.tags or definition.tags, len(service.all_checks))
     sidecar = await agent_acl.sidecar_permissions(request, definition)
     agent_acl.require_registration(request, definition, sidecar)
+    for service in with_sidecar(definition):
+        agent_acl.require_script_caller(request, service.all_checks)
     await request.agent.register_service(
         definition,
         replace_existing_checks=_is_on(request, "replace-existing-checks"),
@@ -330,6 +332,7 @@ async def register_check(request: Request) -> Reply[Empty]:
     """Register or replace a check."""
     definition = await request.process_body(request.decode, CheckDefinition)
     agent_acl.require_new_check(request, definition)
+    agent_acl.require_script_caller(request, [definition])
     await request.agent.register_check(definition, token=request.token)
     return _registered(id_warning("check", definition.id or definition.name))
 
