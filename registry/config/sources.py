@@ -146,17 +146,15 @@ def parse(
         InvalidConfig: it is invalid; the message begins with ``source``.
     """
 
-    def lost(problem: str, effect: str = "the text around it is ignored") -> None:
-        if refuses_repeats:
-            raise InvalidConfig(f"{source}: {problem}")
-        warn(f"{source}: {problem}; {effect}")
+    def refuse(problem: str) -> None:
+        raise InvalidConfig(f"{source}: {problem}")
 
     try:
         text = content if isinstance(content, str) else decode_text(content)
         if kind == "json" or text.lstrip().startswith("{"):
             raw = parse_json(text, members=_members)
         else:
-            raw = hcl.parse(text, skipped=lost, located=True)
+            raw = hcl.parse(text, skipped=refuse, located=True)
     except (hcl.MalformedHCL, MalformedJSON, NotText) as error:
         raise InvalidConfig(f"{source}: {error}") from error
     repeats = list(repeats_in(raw))
@@ -165,10 +163,10 @@ def parse(
     for repeat in repeats:
         problem = given_twice(repeat.key)
         if drops_restriction(repeat, valid_part(repeat.as_file(), FILE), found):
-            raise InvalidConfig(
-                f"{source}: {problem}, and the last value drops a restriction; give the key once"
-            )
-        lost(problem, "only the last value is used")
+            refuse(f"{problem}, and the last value drops a restriction; give the key once")
+        if refuses_repeats:
+            refuse(problem)
+        warn(f"{source}: {problem}; only the last value is used")
     for one, many in (("service", "services"), ("check", "checks")):
         if one in found:
             found.setdefault(many, []).append(found.pop(one))

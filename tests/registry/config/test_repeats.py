@@ -89,7 +89,6 @@ def test_a_restriction_inside_a_lost_value_is_found(text):
         '{"ports": {"dns": 53}, "ports": {"https": 8501}}',
         '{"node_meta": {"a": "1", "a": "2"}, "watches": [{"type": "key"}]}',
         "snapshot_agent { snapshot { retain = 1 } snapshot { retain = 2 } }",
-        'node_name = "a" log_level =',
         entry('Sources { Name = "b" Action = "allow" Action = "deny" }'),
         entry('Sources { Name = "b" Action = "deny" Description = "1" Description = "2" }'),
         entry('Sources = [{ Name = "b" Action = "allow" }] Sources { Name = "c" Action = "deny" }'),
@@ -97,6 +96,19 @@ def test_a_restriction_inside_a_lost_value_is_found(text):
 )
 def test_any_other_loss_gets_a_warning(text):
     assert len(read(text)[1]) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'node_name = "a" encrypt =',
+        'acl { enabled = true default_policy = "deny" tokens = } }',
+        "tls { defaults { verify_incoming = true ca_file = } } }",
+    ],
+)
+def test_malformed_text_is_refused_and_not_dropped(text):
+    with pytest.raises(InvalidConfig, match="line 1"):
+        read(text)
 
 
 def test_free_form_blocks_of_a_bootstrap_entry_stay_a_list():
