@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from functools import partial
 from typing import Final
 
 from lictor.cli.console.flags import BOOL, VALUE, Flag, text_named
 from lictor.client.http.settings import ConnectionSettings, with_environment
-from lictor.process.terminal import echo
+from lictor.process.errors import error_prefix
 
 FIELDS: Final = {"http_addr": "address", "tls_server_name": "server_name"} | {
     name: name
@@ -88,4 +87,5 @@ def settings_from(
     """Merge parsed connection flags with the environment (by default the process's own)."""
     # An empty flag counts as omitted, so scripts can pass unset variables.
     given = {field: values.get(flag) or None for flag, field in FIELDS.items()}
-    return with_environment(given, environment, warn=partial(echo, err=True))
+    with error_prefix("Error"):
+        return with_environment(given, environment)

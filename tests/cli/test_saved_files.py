@@ -180,4 +180,22 @@ def test_an_empty_token_file_is_pointed_out_once(lictor, agent, reply, tmp_path,
     agent.answers["PUT /v1/kv/a"] = reply(status, b"true")
     (tmp_path / "token").write_text("\n")
     outcome = lictor("kv", "put", f"-token-file={tmp_path / 'token'}", "a", "1")
-    assert (outcome.code, outcome.stderr.count("so it is ignored")) == (int(status != 200), 1)
+    assert (outcome.code, outcome.stderr.count("is empty")) == (int(status != 200), 1)
+
+
+def test_an_empty_token_file_does_not_fall_back_to_another_token(
+    lictor, agent, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", "management")
+    (tmp_path / "token").write_text("\n")
+    outcome = lictor("kv", "put", f"-token-file={tmp_path / 'token'}", "a", "1")
+    assert (outcome.code, agent.requests) == (1, [])
+    assert str(tmp_path / "token") in outcome.stderr
+
+
+@pytest.mark.parametrize("name", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
+def test_a_switch_that_is_no_boolean_stops_the_command(lictor, agent, monkeypatch, name):
+    monkeypatch.setenv(name, "yes")
+    outcome = lictor("kv", "put", "-token=secret", "a", "1")
+    assert (outcome.code, agent.requests) == (1, [])
+    assert name in outcome.stderr

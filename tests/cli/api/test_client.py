@@ -52,11 +52,9 @@ def test_every_variable_is_read(name, field, prefix):
     assert getattr(settings_from({}, {f"{prefix}_{name}": "v"}), field) == "v"
 
 
-def test_switches_are_read_as_booleans(capsys):
+def test_switches_are_read_as_booleans():
     assert settings_from({}, {"CONSUL_HTTP_SSL": "true"}).ssl
     assert not settings_from({}, {"CONSUL_HTTP_SSL_VERIFY": "0"}).verify
-    assert settings_from({}, {"CONSUL_HTTP_SSL_VERIFY": "x"}).verify
-    assert capsys.readouterr().err == Mentions("CONSUL_HTTP_SSL_VERIFY ... true")
 
 
 def test_a_request_carries_token_credentials_and_the_common_parameters(agent):

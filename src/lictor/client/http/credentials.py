@@ -82,7 +82,7 @@ class Credentials:
     def _token_file(self) -> FollowedFiles[str]:
         if self._token is None:
             settings = _with_absolute(self._settings, "token_file")
-            load = partial(self._read_token, replace(settings, token=""))
+            load = partial(self._read_token, settings)
             self._token = FollowedFiles([settings.token_file], load, on_error=self._on_error)
         return self._token
 
@@ -90,7 +90,7 @@ class Credentials:
         token = settings.read_token()
         if not token and self._token is not None:  # `command > file` empties it first
             raise BadConnectionSettings(f"the token file {settings.token_file} is empty")
-        return _header_value(token or self._settings.token)
+        return _header_value(token)
 
 
 def _header_value(token: str) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
@@ -68,7 +68,7 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         return f"ConnectionSettings(address={self.address!r}, ...)"  # no secrets
 
     def read_token(self) -> str:
-        """The token to send, preferably from ``token_file``. Raises BadConnectionSettings."""
+        """The token to send; ``token_file`` overrides ``token``. Raises BadConnectionSettings."""
         if not self.token_file:
             return self.token
         try:
@@ -80,15 +80,20 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         except OSError as error:
             reason = open_error(error, self.token_file)
             raise BadConnectionSettings(f"the token file is unusable: {reason}") from error
-        if not secret:  # as after a failed `command > file`; the other token may grant far more
+        if not secret and self.token:  # as after a failed `command > file`
+            raise BadConnectionSettings(
+                f"the token file {self.token_file} is empty. Write the token to it, or omit the "
+                "file to use the other token that is set"
+            )
+        if not secret:
             _warn_of_empty(self.token_file)
-        return secret or self.token
+        return secret
 
 
 @lru_cache(maxsize=16)
 def _warn_of_empty(path: str) -> None:
     """Warn once, because a long-running process reads the file again for each denied request."""
-    sys.stderr.write(f"Warning: the token file {path!r} is empty, so it is ignored\n")
+    sys.stderr.write(f"Warning: the token file {path!r} is empty, so no token is sent\n")
 
 
 def variable(name: str, environment: Mapping[str, str] | None = None) -> str:
@@ -98,15 +103,12 @@ def variable(name: str, environment: Mapping[str, str] | None = None) -> str:
 
 
 def with_environment(
-    given: Mapping[str, object],
-    environment: Mapping[str, str] | None = None,
-    *,
-    warn: Callable[[str], None] | None = None,
+    given: Mapping[str, object], environment: Mapping[str, str] | None = None
 ) -> ConnectionSettings:
     """The fields in ``given`` that are not ``None``, and the rest from the environment.
 
     Raises:
-        BadConnectionSettings: a boolean variable has another value, and there is no ``warn``.
+        BadConnectionSettings: a boolean variable has another value.
     """
     fields: dict[str, Any] = {}
     for field, name in VARIABLES.items():
@@ -117,9 +119,7 @@ def with_environment(
             if text := variable(name, environment):
                 fields[field] = parse_bool(text)
         except ValueError as error:
-            if warn is None:
-                raise BadConnectionSettings(f"CONSUL_{name}: {error}") from error
-            warn(f"CONSUL_{name}: {error}")
+            raise BadConnectionSettings(f"CONSUL_{name}: {error}") from error
     if given.get("token") is not None:
         fields.pop("token_file", None)  # an argument wins over any variable
     fields |= {field: value for field, value in given.items() if value is not None}
