@@ -116,6 +116,18 @@ def rule_problem(rule: BindingRule, method: AuthMethod) -> str:
     return f'BindName "{rule.bind_name}" gives no valid {rule.bind_type} name{wrong}'
 
 
+def new_rule_problem(rule: BindingRule, method: AuthMethod) -> str:
+    """:func:`rule_problem` for a user's write. An imported rule may ignore namespaces."""
+    problem = rule_problem(rule, method)
+    if problem or method.type != "kubernetes" or not ignores_namespaces(rule):
+        return problem
+    return (
+        "Selector names no namespace, so every Kubernetes namespace could get what the rule "
+        'grants. Add serviceaccount.namespace == "NAME", or to admit all namespaces, '
+        'serviceaccount.namespace matches ".*"'
+    )
+
+
 def _variables_problem(rule: BindingRule, known: frozenset[str]) -> str:
     if rule.bind_vars is not None and (wrong := _unknown(rule.bind_vars.name, known)):
         return f"BindVars{wrong}"

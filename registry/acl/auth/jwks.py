@@ -129,6 +129,8 @@ class KeyCache:
             raise Refused("the issuer in the discovery document differs from OIDCDiscoveryURL")
         if not isinstance(jwks_url := document.get("jwks_uri"), str) or not jwks_url:
             raise Refused("the discovery document has no jwks_uri")
+        if issuer.lower().startswith("https:") and not jwks_url.lower().startswith("https:"):
+            raise Refused("the jwks_uri of the discovery document is not an https URL")
         self._jwks_url = jwks_url
 
     async def _read_keys(self) -> tuple[SigningKey, ...]:

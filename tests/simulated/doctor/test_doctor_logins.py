@@ -1,10 +1,13 @@
-"""The doctor names the binding rules that ignore Kubernetes namespaces."""
+"""A new binding rule must heed Kubernetes namespaces, and the doctor names older rules."""
 
 import trustme
 from support.cases.acl_login_cases import PEM, whole
 from support.shells import words_of
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
+
+from lictor.registry.acl.auth.binding_rules import rule_problem
+from lictor.registry.http.api.acl import auth_methods
 
 NAME, SPACE = "serviceaccount.name", "serviceaccount.namespace"
 OPEN = [
@@ -21,11 +24,12 @@ BOUND = [
     f"{SPACE} == shop or {SPACE} == bank",
     f"not ({SPACE} != shop or {NAME} != web)",
     'serviceaccount.uid == "1"',
+    f'{SPACE} matches ".*"',
 ]
 
 
 @simulated(1, **MANAGED)
-async def test_a_rule_is_reported_until_it_binds_a_namespace(cluster):
+async def test_a_rule_is_reported_until_it_binds_a_namespace(cluster, monkeypatch):
     async def put(path, **body):
         return await cluster.call("s0", "PUT", f"/v1/acl/{path}", body, token=ROOT)
 
@@ -45,7 +49,12 @@ async def test_a_rule_is_reported_until_it_binds_a_namespace(cluster):
     await bind(f"${{{SPACE}}}_${{{NAME}}}")
     for selector in BOUND:
         await bind(f"${{{NAME}}}", selector)
-    expected = {f"binding-rule/{await bind(f'${{{NAME}}}', selector)}" for selector in OPEN}
+    for selector in OPEN:
+        rule = {"AuthMethod": "k8s", "BindType": "service", "BindName": "a", "Selector": selector}
+        assert await cluster.status("s0", "PUT", "/v1/acl/binding-rule", rule, token=ROOT) >= 400
+    with monkeypatch.context() as older_release:
+        older_release.setattr(auth_methods, "new_rule_problem", rule_problem)
+        expected = {f"binding-rule/{await bind(f'${{{NAME}}}', selector)}" for selector in OPEN}
     found = (await check())["Findings"]
     assert {each["Subject"] for each in found} == expected
     assert (await check((await put("token"))["SecretID"]))["Status"] == "skipped"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.acl.auth.binding_rules import rule_problem, token_name_problem
+from lictor.registry.acl.auth.binding_rules import new_rule_problem, token_name_problem
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
@@ -152,7 +152,7 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
         modify_index=0,
     )
     by = (await server.read(ReadAuthMethod(method))).value if method else None
-    problem = await request.offload(rule_problem, record, by) if by is not None else ""
+    problem = await request.offload(new_rule_problem, record, by) if by is not None else ""
     command = SetBindingRule(
         record, exists=bool(id_), problem=problem, binds_policy=body.bind_type == "policy"
     )

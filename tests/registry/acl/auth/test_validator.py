@@ -87,6 +87,12 @@ def provider():
         yield Provider(world)
 
 
+def test_an_https_issuer_cannot_have_its_keys_fetched_by_plain_http(provider):
+    provider.documents["openid-configuration"]["jwks_uri"] = f"{BASE}/keys".replace("https", "http")
+    assert "https" in provider.refusal(config=DISCOVERY)
+    assert all(url.startswith("https:") for url in provider.requests)
+
+
 # -- claims --------------------------------------------------------------------------------------
 
 
