@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from lictor.daemon.assemble import start_agent
-from lictor.daemon.unix_socket import set_permissions
+from lictor.daemon.unix_socket import remove_stale_socket, set_permissions
 from lictor.registry.config import InvalidConfig, Listen
 from lictor.registry.config.sections import UnixSockets
 from lictor.runtime.system import system_runtime
@@ -26,7 +26,7 @@ async def ask(path, request):
 
 async def test_the_api_is_answered_on_a_socket_that_others_may_use(tmp_path):
     path = tmp_path / "http.sock"
-    path.write_text("of a former life")
+    path.touch()
     config = dev_config({"unix_sockets": {"mode": "0777"}})
     addresses = (Listen(str(path), 0), *config.listeners.http)
     listeners = msgspec.structs.replace(config.listeners, http=addresses)
@@ -66,3 +66,11 @@ def test_owners_are_numbers_or_names(tmp_path):
         tmp_path, UnixSockets(user=str(os.getuid()), group=str(os.getgid()), mode="700")
     )
     assert stat.filemode(tmp_path.stat().st_mode) == "drwx------"
+
+
+def test_a_file_with_content_is_not_replaced_by_a_socket(tmp_path):
+    path = tmp_path / "agent.hcl"
+    path.write_text("server = true")
+    with pytest.raises(FileExistsError):
+        remove_stale_socket(path)
+    assert path.read_text() == "server = true"

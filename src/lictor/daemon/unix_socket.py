@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import grp
 import os
 import pwd
@@ -19,7 +20,9 @@ log = structlog.get_logger("agent")
 
 
 def remove_stale_socket(path: Path) -> None:
-    """Remove what a previous run left at ``path``."""
+    """Remove what a previous run left at ``path``. Raises OSError for a file with content."""
+    if not path.is_symlink() and path.is_file() and path.stat().st_size:
+        raise FileExistsError(errno.EEXIST, "a file that is not a socket has this path")
     if path.exists() or path.is_symlink():
         log.warning("replacing socket", path=str(path))
         path.unlink()
