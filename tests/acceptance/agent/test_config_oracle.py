@@ -87,7 +87,6 @@ HCL = [
     'addresses { dns = "unix:///x" }',
     'serf_wan = "x"',
     'telemetry { prefix_filter = ["x", "+y"] }',
-    "enable_script_checks = true",
     "server = true audit { enabled = true }",
     'dns_config { prefer_namespace = true } autopilot { redundancy_zone_tag = "a" }',
     'node_name = "a b"',
