@@ -49,7 +49,7 @@ from .rate_limit import SigningRateLimiter
 from .roots import cross_signed_of, expiry_of, records_of, unused_roots
 from .secondary import SecondaryCA, refuse_root_settings
 from .store import NOT_READY, CAStore, Submit, Transport
-from .validation import check_credential_files, checked, state_for_tests
+from .validation import check_credential_files, checked, state_for_tests, with_current_key
 from .vault import is_issued_by, renewal_time, time_left
 from .vault_client import HTTPTransport
 from .vault_config import read_vault
@@ -326,7 +326,7 @@ class CAManager:
     async def _validated(
         self, desired: CAConfiguration, current: CAConfiguration
     ) -> CAConfiguration:
-        """``desired`` with the provider's state, if it is valid and Vault accepts its token."""
+        """``desired`` with the state and the key that it omits, if it is valid, also for Vault."""
         if self._follower():
             refuse_root_settings(desired.config, self._store.state.ca_trust.rows[ONLY].cluster_id)
         if desired.state and desired.state != current.state:
@@ -334,6 +334,8 @@ class CAManager:
                 "State belongs to the CA provider, and cannot be changed; remove it"
             )
         desired = msgspec.structs.replace(desired, state=state_for_tests(desired) or current.state)
+        active = self._store.active()
+        desired = with_current_key(desired, current, active[0] if active else None)
         checked(desired.provider, desired.config)
         if desired.provider == VAULT:
             check_credential_files(desired.config, self._config)

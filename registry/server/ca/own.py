@@ -129,7 +129,7 @@ class OwnCA:
         if given.root_certificate:
             raise InvalidRequest(
                 "the root is from the setting RootCert; to rotate it, give "
-                "`lictor connect ca set-config` another, or none"
+                "`lictor connect ca set-config` another, or an empty one"
             )
         desired = without_root_settings(current)  # a supplied PrivateKey is replaced too
         trusted = self._store.state.ca_roots.rows

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from lictor.connect.ca import authority as rules
 from lictor.registry.errors import Refused
-from lictor.registry.model.records import CAConfiguration
+from lictor.registry.model.records import CAConfiguration, CARoot
 
 from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, plain, read
 from .vault_config import read_vault
+
+OWN_KEY: Final = frozenset({"privatekey", "rootcert"})
+"""The settings with an operator's own key and certificate, as :func:`plain` spells them."""
 
 
 def checked(provider: str, config: Mapping[str, Any] | None) -> ProviderConfig:
@@ -79,6 +82,37 @@ def root_identity(given: ProviderConfig) -> tuple[str, str, str, int]:
     if given.private_key:
         return given.private_key, given.root_certificate, "", 0
     return "", "", given.key_type, given.key_bits
+
+
+def with_current_key(
+    desired: CAConfiguration, current: CAConfiguration, root: CARoot | None
+) -> CAConfiguration:
+    """``desired`` with the key's settings that it omits, so that an omission rotates no root.
+
+    An operator's own key stays until ``desired`` names another, an empty one, or a type or size
+    that the active ``root`` does not have.
+
+    Raises:
+        Refused: a value of ``desired`` is invalid.
+    """
+    given, present = read(desired.config), read(current.config)
+    if desired.provider != current.provider or root_identity(given) == root_identity(present):
+        return desired
+    named = {plain(key) for key, value in (desired.config or {}).items() if value is not None}
+    names_type, names_bits = "privatekeytype" in named, "privatekeybits" in named
+    kept = {"privatekeytype"}
+    if not names_type or given.key_type == present.key_type:
+        kept.add("privatekeybits")
+    asks_for_other_key = root is not None and (
+        (names_type and given.key_type != root.private_key_type)
+        or (names_bits and given.key_bits != root.private_key_bits)
+    )
+    if not asks_for_other_key and named.isdisjoint(OWN_KEY):
+        kept |= OWN_KEY
+    inherited = {
+        key: value for key, value in (current.config or {}).items() if plain(key) in kept - named
+    }
+    return replace(desired, config=(desired.config or {}) | inherited) if inherited else desired
 
 
 def root_settings(config: Mapping[str, Any] | None) -> list[str]:

@@ -93,6 +93,40 @@ async def test_the_first_leader_makes_one_root_and_the_next_keeps_it(mesh):
     assert first.trust_domain == f"{first.roots[0].external_trust_domain}.consul"
 
 
+EC_384 = {"PrivateKeyBits": 384}
+RSA = {"private_key_type": "rsa", "private_key_bits": 2048}
+OWN_KEY = {"PrivateKey": certificates.make_key()}
+
+
+@pytest.mark.parametrize(
+    ("first", "change", "new_key"),
+    [
+        (EC_384, {}, None),
+        (EC_384, {"PrivateKeyType": "ec"}, None),
+        (EC_384, {"PrivateKeyBits": None}, None),
+        (RSA, {}, None),
+        (RSA, {"PrivateKeyType": "rsa"}, None),
+        (RSA, {"PrivateKeyBits": 2048}, None),
+        (OWN_KEY, {}, None),
+        (OWN_KEY, {"PrivateKeyType": "ec", "PrivateKeyBits": 256}, None),
+        (EC_384, {"privatekeybits": 256}, ("ec", 256)),
+        (RSA, {"PrivateKeyType": "ec"}, ("ec", 256)),
+        (OWN_KEY, EC_384, ("ec", 384)),
+        (OWN_KEY, {"PrivateKey": ""}, ("ec", 256)),
+    ],
+)
+def test_only_a_named_change_of_the_key_rotates_the_root(first, change, new_key):
+    async def story(mesh):
+        before = mesh.roots.active_root_id
+        for lifetime in ("48h", "24h"):
+            await mesh.configure(LeafCertTTL=lifetime, **change)
+        assert mesh.server.value(ReadCAConfiguration()).config["LeafCertTTL"] == "24h"
+        new = [root for root in mesh.roots.roots if root.id != before]
+        return [(root.private_key_type, root.private_key_bits) for root in new]
+
+    assert play(story, **first) == ([new_key] if new_key else [])
+
+
 def test_a_request_just_after_the_first_election_waits_for_the_root():
     async def story(mesh):
         mesh.ca.lead()
