@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
+from typing import Final
 
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import PAIR, TEXT, flag
@@ -10,10 +12,14 @@ from lictor.client.core.login import IssuedToken, login_body
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.files import saving
+from lictor.process.output_file import regular_target, require_replaceable
 from lictor.runtime.os_text import open_error, os_reason
 from lictor.runtime.text import NotText, decode_text
 
 from .base import command
+
+_SECRET: Final = re.compile(rb"[\w-]{0,64}")
+"""What a sink may hold already: a token's secret or a placeholder, but no JWT and no key."""
 
 
 @command("login", http=Http.SERVER)
@@ -48,11 +54,13 @@ def login(
         raise Failure(f"The bearer token in {bearer_token_file} is not valid UTF-8") from error
     if not bearer_token:
         raise Failure(f"Error: the -bearer-token-file {bearer_token_file} is empty")
+    sink = regular_target(token_sink_file)  # before the login, whose token would be left behind
+    require_replaceable(token_sink_file, "token", lambda start: _SECRET.fullmatch(start.strip()))
     body = login_body(method, bearer_token, dict(meta))
     with error_prefix("Error logging in"):
         token = agent.post("/v1/acl/login", body=body).decode(IssuedToken)
     try:
-        with saving(Path(token_sink_file)) as file:
+        with saving(sink) as file:
             file.write(token.secret_id.encode())
     except OSError as error:
         raise Failure(

@@ -28,6 +28,7 @@ from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.plurals import counted
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
+from lictor.process.output_file import require_replaceable
 from lictor.process.terminal import echo, echo_data, echo_styled
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import ACL_KINDS, KV
@@ -50,6 +51,10 @@ class SavedPlan(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True
     take_over: bool = False
     flags: Layout | None = None
     """``None`` in the plan of an earlier release."""
+
+
+def _is_saved_plan(start: bytes) -> bool:
+    return start.startswith(b"{") and b'"Prune"' in start and b'"Changes"' in start
 
 
 def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -98,6 +103,8 @@ def plan(
     """
     as_json = wants_json(format)
     mode, layout = _options(flags)
+    if out:
+        require_replaceable(out, "saved plan", _is_saved_plan)
     found, saved = _compare(agent, args, mode, layout, plan_file=out)
     found.require_valid(with_permissions=not found.is_read_only)
     if found.is_read_only and found.changes:

@@ -22,6 +22,7 @@ from lictor.connect.xds.client import CERTIFICATE_PROVIDER, IDENTITY_KEY, PROXYL
 from lictor.connect.xds.resources.base import BadSetting
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.files import saving
+from lictor.process.output_file import regular_target, require_replaceable
 from lictor.process.terminal import echo, echo_data
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.os_text import open_error
@@ -120,9 +121,15 @@ def _write_bootstrap(
 ) -> None:
     text = json.dumps(_bootstrap(agent, values, grpc, directory), indent=2) + "\n"
     if values["out"]:
-        _save(Path(values["out"]), text)
+        target = regular_target(values["out"])
+        require_replaceable(values["out"], "gRPC bootstrap", _is_bootstrap)
+        _save(target, text)
     else:
         echo_data(text)
+
+
+def _is_bootstrap(start: bytes) -> bool:
+    return b'"xds_servers"' in start
 
 
 def _bootstrap(

@@ -22,8 +22,10 @@ from lictor.client.http.blocking import HTTPClient, Upload
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.files import saving
 from lictor.process.json_output import to_json
+from lictor.process.output_file import present_start, regular_target, require_replaceable
 from lictor.process.terminal import echo, echo_block, echo_data
-from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, verify
+from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, peek_meta, verify
+from lictor.registry.snapshots.ownership import is_same_cluster
 from lictor.runtime.os_text import open_error, os_reason
 
 if TYPE_CHECKING:
@@ -60,7 +62,8 @@ def save(agent: HTTPClient, args: tuple[str, ...], append_filename: str) -> None
     """Saves a snapshot of the cluster state to a file, and verifies it.
 
     The file contains secrets, so only its owner may read it. It is written
-    atomically: a failed save leaves an existing file untouched.
+    atomically: a failed save leaves an existing file untouched. The command
+    replaces only an empty file, or a snapshot of the same cluster.
 
     $ lictor snapshot save backup.snap
     """
@@ -135,12 +138,15 @@ def snapshot_agent(
 
 def save_verified(agent: HTTPClient, path: str) -> Meta:
     """Save to ``path``, verify what was saved, and return its metadata."""
+    target = regular_target(path)
+    require_replaceable(path, "snapshot", peek_meta)
     try:
-        with saving(Path(path), label="unverified") as file:
+        with saving(target, label="unverified") as file:
             with error_prefix("Error saving snapshot"):
                 _download(agent, file)
             file.seek(0)
             meta = verify(file)
+            _require_same_cluster(target, meta)
     except Damaged as error:
         raise Failure(
             f"Error: the agent sent a damaged snapshot, which was not saved: {error}"
@@ -151,6 +157,17 @@ def save_verified(agent: HTTPClient, path: str) -> Meta:
             raise Failure(message) from error
         raise _not_written(error) from error
     return meta
+
+
+def _require_same_cluster(path: Path, saved: Meta) -> None:
+    """The file at ``path`` may be the last backup of servers that have lost their data."""
+    start = present_start(path)
+    if start and not is_same_cluster(peek_meta(start), saved):
+        raise Failure(
+            f"Error: {path} is a snapshot of another cluster, so it was not replaced",
+            "If the servers have lost their data, restore that file. Otherwise check the address,",
+            "choose another name, or move that file away.",
+        )
 
 
 def _not_written(error: OSError) -> Failure:

@@ -19,7 +19,9 @@ import uvloop
 from lictor import __version__, phrases
 from lictor.process import exit_codes
 from lictor.process.control import SOCKET_VARIABLE, Request
+from lictor.process.errors import Failure
 from lictor.process.log_output import LOGS, write_stdout
+from lictor.process.output_file import regular_target, require_replaceable
 from lictor.process.signals import unblock_reloads
 from lictor.process.systemd import Notifier
 from lictor.process.terminal import echo_error
@@ -27,7 +29,7 @@ from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig
 from lictor.registry.config.consul_directory import refuse_consul_server_data
 from lictor.registry.config.tls_files import tls_paths
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import InvalidConfig, RegistryError
 from lictor.runtime.conditions import COLLECTOR
 from lictor.runtime.credentials import Stamps, file_stamps
 from lictor.runtime.interfaces import Runtime
@@ -115,6 +117,7 @@ def run_agent(
     try:
         if config.server and not config.dev:
             refuse_consul_server_data(config.data_dir, runtime.disk)
+        _check_pid_file(config)
         sys.setswitchinterval(SWITCH_INTERVAL)
         code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(()), finder))
     except (RegistryError, StorageError) as error:
@@ -384,6 +387,20 @@ class Reloads:
         await asyncio.wait((self._agent,))
         with suppress(RegistryError), self._notifier.reloading():  # the reload logs its error
             await self._agent.result().host.reload_config()
+
+
+def _check_pid_file(config: AgentConfig) -> None:
+    """Raise InvalidConfig if writing and later deleting the PID file would destroy another file."""
+    if config.pid_file:
+        try:
+            regular_target(config.pid_file)
+            require_replaceable(config.pid_file, "PID file", _is_pid)
+        except Failure as error:
+            raise InvalidConfig(f"pid_file: {str(error).removeprefix('Error: ')}") from error
+
+
+def _is_pid(start: bytes) -> bool:
+    return not start.strip(b"0123456789 \r\n\0")  # a power failure can leave zero bytes
 
 
 def _write_pid(config: AgentConfig, runtime: Runtime) -> None:

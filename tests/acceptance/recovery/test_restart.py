@@ -96,6 +96,18 @@ def words(content: bytes) -> set[bytes]:
     return {word for word in (b"secret", b"private") if word in content}
 
 
+def test_a_pid_file_replaces_no_other_file(make_agent):
+    agent: Agent = make_agent()
+    agent.directory.mkdir(parents=True, exist_ok=True)
+    settings = agent.directory / "agent.hcl"
+    settings.write_text('datacenter = "dc1"\n')
+    agent.arguments = [*agent.arguments, f"-pid-file={settings}"]
+    agent.launch()
+    assert agent.process.wait(30) != 0
+    assert "pid_file" in agent.log()
+    assert settings.read_text() == 'datacenter = "dc1"\n'
+
+
 @pytest.mark.slow
 def test_a_supervisors_signals_are_handled_at_any_time(make_agent):
     agent: Agent = make_agent()

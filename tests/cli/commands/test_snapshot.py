@@ -70,12 +70,47 @@ def test_save_warns_if_the_server_has_no_leader(lictor, agent, reply, tmp_path, 
 
 def test_a_bad_download_leaves_the_old_file_alone(lictor, agent, tmp_path):
     path = tmp_path / "x.snap"
-    path.write_bytes(b"old")
+    path.write_bytes(old := archive())
     agent.answers["GET /v1/snapshot"] = archive()[:200]
     outcome = lictor("snapshot", "save", str(path))
     assert outcome.code == 1
     assert outcome.stderr == Mentions("damaged snapshot")
-    assert path.read_bytes() == b"old"
+    assert path.read_bytes() == old
+    assert [one.name for one in tmp_path.iterdir()] == ["x.snap"]
+
+
+def saved_by(cluster_id, *, at=17, server="1", **more):
+    servers = {"Servers": [{"Suffrage": 0, "ID": server, "Address": ""}]}
+    meta = json.loads(META) | {"ID": f"2-9-{at}", "ClusterID": cluster_id, "Configuration": servers}
+    return archive(json.dumps(meta | more).encode())
+
+
+RECOVERED = saved_by("b", at=30, FormerClusterIDs={"a": 20})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_replaced"),
+    [
+        (b"", saved_by("a"), True),
+        (saved_by("a"), saved_by("a", server="2"), True),
+        (saved_by("a"), saved_by("b"), False),
+        (saved_by("a", at=20), RECOVERED, True),
+        (saved_by("a", at=21), RECOVERED, False),
+        (RECOVERED, saved_by("a", at=40), False),
+        (saved_by(""), saved_by("", at=18), True),
+        (saved_by(""), saved_by("a"), True),
+        (saved_by("", server="2"), saved_by(""), False),
+        (saved_by("", server="2"), saved_by("a"), False),
+        (saved_by("a", server="2"), saved_by(""), False),
+    ],
+    ids=lambda value: value if isinstance(value, bool) else "",
+)
+def test_save_replaces_only_the_same_clusters_file(lictor, agent, tmp_path, old, new, is_replaced):
+    path = tmp_path / "x.snap"
+    path.write_bytes(old)
+    agent.answers["GET /v1/snapshot"] = new
+    assert lictor("snapshot", "save", str(path)).code == (0 if is_replaced else 1)
+    assert path.read_bytes() == (new if is_replaced else old)
     assert [one.name for one in tmp_path.iterdir()] == ["x.snap"]
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from support import consul_snapshots
+from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
@@ -138,6 +139,23 @@ async def test_a_rebuilt_cluster_accepts_the_backups_of_all_its_predecessors(clu
     for archive in archives:  # an old one does not make the cluster forget the later IDs
         await cluster.manage("PUT", RESTORE, archive)
     assert await is_refused(cluster, await stranger(cluster))
+
+
+@simulated(1, **MANAGED, primary_datacenter="dc1")
+async def test_a_rebuilt_secondary_needs_no_flag_for_what_it_has_replicated(cluster):
+    await cluster.manage("PUT", "/v1/config", INTENTION)
+    await cluster.create_token('key "a" { policy = "read" }')
+    replicating = {"acl.tokens.replication": ROOT, "acl.enable_token_replication": True}
+    await cluster.add_datacenter(**replicating)
+    await asyncio.sleep(10)
+    archive = await cluster.snapshot("far", token=ROOT)
+    cluster.wipe("far")
+    await cluster.add_datacenter(**replicating)
+    await eventually(lambda: cluster.servers["far"].machine.state.intentions.rows, within=120)
+    await asyncio.sleep(10)
+    assert not await is_refused(cluster, archive, at="far")
+    await cluster.call("far", "PUT", "/v1/kv/orders", b"1", token=ROOT)
+    assert await is_refused(cluster, archive, at="far")
 
 
 @simulated(1)
