@@ -55,6 +55,8 @@ def assert_has_every_row(server, version, *, is_restored=False):
     # it records the format if none is held, and a restore keeps the cluster's own record
     if is_restored or not any(row["Hold"] for row in released.get("cluster-format", ())):
         found["cluster-format"] = released["cluster-format"] = []
+    for row in found["seeds"] if is_restored else ():  # it remembers the snapshot's cluster
+        row["Names"] = [name for name in row["Names"] if not name.startswith("former-cluster/")]
     assert list(differences(released, found)) == []
 
 
