@@ -30,6 +30,10 @@ class NoSpace(Busy):
     """The disk is full or almost full, and the operator must free space. Nothing was done."""
 
 
+class Stalled(Busy):
+    """Earlier entries are not being committed, although a quorum answers. Nothing was done."""
+
+
 class HandingOver(Busy):
     """A leadership transfer is in progress. Nothing was done; retry on the next leader."""
 

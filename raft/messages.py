@@ -168,6 +168,8 @@ class Heartbeat(Message, frozen=True, tag=7):
     round: int = 0
     leader_commit: int = 0
     """The leader's commit index, whatever the receiver holds. It commits nothing."""
+    refuses_writes: bool = False
+    """Whether the leader refuses proposals, because it cannot commit them."""
 
 
 class HeartbeatReply(Message, frozen=True, tag=8):
@@ -177,6 +179,8 @@ class HeartbeatReply(Message, frozen=True, tag=8):
     """
 
     round: int = 0
+    lacks_space: bool = False
+    """Whether the sender's disk is full or almost full."""
 
 
 class InstallSnapshot(Message, frozen=True, tag=9):

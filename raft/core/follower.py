@@ -73,13 +73,14 @@ def on_heartbeat(core: Core, message: Heartbeat) -> None:
     matching = log.last_index if log.last_term == core.term else core.matched
     log.commit_to(min(message.commit, matching))
     _maybe_recovered(core, message.leader_commit)
-    core.send(HeartbeatReply(core.id, message.sender, core.term, message.round))
+    core.leader_refuses_writes = message.refuses_writes
+    core.send(HeartbeatReply(core.id, message.sender, core.term, message.round, core.lacks_space))
 
 
 def on_partial_message(core: Core, leader: int) -> None:
     """Stand in for the heartbeats that wait behind a large message of this term's ``leader``."""
     _follow_leader(core, leader)
-    core.send(HeartbeatReply(core.id, leader, core.term, round=0))
+    core.send(HeartbeatReply(core.id, leader, core.term, round=0, lacks_space=core.lacks_space))
 
 
 def on_snapshot(core: Core, message: InstallSnapshot) -> None:

@@ -99,9 +99,10 @@ class Leadership:
         """The most up-to-date live voter other than this one, if there is one.
 
         Right after a quorum check no follower has replied yet, so the period before counts too.
+        A voter with a full disk comes last.
         """
         able = [
-            (progress.active, progress.match, member)
+            (not progress.lacks_space, progress.active, progress.match, member)
             for member in self.followers
             if member in self._core.configuration.voters
             and ((progress := self.progress[member]).active or progress.was_active)
@@ -393,11 +394,13 @@ class Leadership:
     def broadcast_heartbeat(self) -> None:
         """Start a round of heartbeats. The commit index never exceeds what a follower holds."""
         core = self._core
-        number = self.reads.start()
+        number, refuses = self.reads.start(), core.leader_refuses_writes
         for member in self.followers:
             progress = self.progress[member]
             commit = min(progress.match, core.log.committed)
-            core.send(Heartbeat(core.id, member, core.term, commit, number, core.log.committed))
+            core.send(
+                Heartbeat(core.id, member, core.term, commit, number, core.log.committed, refuses)
+            )
             progress.sent_commit = commit
         if core.is_sole_voter:
             self._acknowledge_round(core.id, number)
@@ -409,6 +412,7 @@ class Leadership:
             return
         core = self._core
         progress.active = True
+        progress.lacks_space = message.lacks_space
         if not message.round:
             return
         progress.paused = False
@@ -444,6 +448,20 @@ class Leadership:
                 progress.was_active, progress.active = progress.active, False
                 progress.inflights.end_period()
         result = vote_result(configuration.voters, configuration.outgoing, votes, core.moved)
+        return result is VoteResult.WON
+
+    def quorum_has_space(self) -> bool:
+        """Whether no voter's disk is full, or the live voters with space are a quorum."""
+        core = self._core
+        configuration = core.configuration
+        lacking, able = False, {}
+        for member, progress in self.progress.items():
+            lacks_space = core.lacks_space if member == core.id else progress.lacks_space
+            lacking |= lacks_space and member in configuration.all_voters
+            able[member] = not lacks_space and (progress.active or progress.was_active)
+        if not lacking:
+            return True
+        result = vote_result(configuration.voters, configuration.outgoing, able, core.moved)
         return result is VoteResult.WON
 
     def read_index(self, context: int, origin: int) -> None:

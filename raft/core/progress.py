@@ -87,6 +87,7 @@ class Progress:
     __slots__ = (
         "active",
         "inflights",
+        "lacks_space",
         "match",
         "next",
         "paused",
@@ -105,6 +106,8 @@ class Progress:
         """Whether it has replied since the last quorum check."""
         self.was_active = False
         """Whether it had replied between the last two quorum checks."""
+        self.lacks_space = False
+        """Whether its last reply to a heartbeat said that its disk is full."""
         self.paused = False
         """Whether no entries are sent until it replies."""
         self.pending_snapshot = 0

@@ -125,6 +125,10 @@ class Core:
         self.term_leader: int | None = None
         """The member that this one has followed in this term, also after an election timeout."""
         self.leadership: Leadership | None = None
+        self.leader_refuses_writes = False
+        """Whether this term's leader cannot commit. On the leader, the driver sets it."""
+        self.lacks_space = False
+        """Whether this member's disk is full or almost full. The driver sets it."""
         self.election_elapsed = 0
         self.election_timeout = 0
         self.election = Election(self, boot_ticks=config.boot_ticks)
@@ -484,6 +488,7 @@ class Core:
             self.vote = 0
             self.matched = 0
             self.term_leader = None
+            self.leader_refuses_writes = False
         self.leader = None
         self.leadership = None
         self.election_elapsed = 0

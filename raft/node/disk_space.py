@@ -37,12 +37,16 @@ class DiskSpace:
             self.is_short = True
             log.error("disk is full", error=str(error))
 
+    def check_soon(self) -> None:
+        """Make a check due."""
+        self._next_check = 0.0
+
     def is_due(self, now: float) -> bool:
         """Whether a check is due."""
         return now >= self._next_check
 
-    async def check(self, *, now: float, idle: float) -> bool:
-        """Check the space and checkpoint an ``idle`` storage; return whether space became short."""
+    async def check(self, *, now: float, idle: float) -> None:
+        """Check the space, and checkpoint a storage that has been ``idle`` for long enough."""
         self._next_check = now + (SHORT_CHECK_INTERVAL if self.is_short else SPACE_CHECK_INTERVAL)
         storage = self._storage
 
@@ -55,5 +59,3 @@ class DiskSpace:
         was_short, self.is_short = self.is_short, free < min(self._min_free, size // LARGEST_SHARE)
         if self.is_short and not was_short:
             log.error("disk is almost full", free_bytes=free)
-            return True
-        return False

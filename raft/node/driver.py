@@ -24,8 +24,18 @@ from math import inf
 import structlog
 
 from lictor.raft.config import RaftConfig
+from lictor.raft.core.leader import Leadership
 from lictor.raft.core.raft import Core
-from lictor.raft.errors import DiskFull, OutcomeUnknown, OutOfResources, RaftError
+from lictor.raft.errors import (
+    Busy,
+    DiskFull,
+    HandingOver,
+    NoSpace,
+    OutcomeUnknown,
+    OutOfResources,
+    RaftError,
+    Stalled,
+)
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import (
@@ -45,6 +55,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .applier import Applier
 from .catchup_throttle import CatchupThrottle
+from .commit_watch import NO_SPACE, NO_SPACE_YET, STALLED, STALLED_YET, CommitWatch
 from .disk_space import DiskSpace
 from .eraser import Eraser
 from .freshness import Freshness
@@ -72,17 +83,19 @@ SLOW_WRITE = 0.005
 
 STALLED_WRITE = 5.0
 """Seconds that a write may take before a leader transfers leadership."""
+SPACE_REPORT_TIME = 0.6
+"""Seconds that a leader with a full disk waits for its followers to check theirs.
+
+If no quorum has space, a transfer would depose the leader, and no vote could be stored.
+"""
 
 SLOW_LINK_GRACE = 60.0
-"""Seconds by which a read may exceed its timeout, while it waits behind messages that arrive."""
+"""Seconds by which a read or a proposal may exceed its timeout, while messages keep arriving."""
 SLOW_LINK_MEMORY = 2.0
 """Seconds for which that holds after such a message, for the round trips that follow it."""
 
 RECOVERY_WARNING_INTERVAL = 30.0
 """Seconds between two warnings that the member is recovering."""
-
-NO_SPACE = "no space left on device"
-NO_SPACE_YET = f"{NO_SPACE}; the write may still take effect once there is space"
 
 
 class Driver:
@@ -171,6 +184,7 @@ class Driver:
             log=lambda: self.core.log,
         )
         self.space = DiskSpace(storage, thread, min_free=config.min_free_bytes)
+        self.commits = CommitWatch()
         self.freshness = Freshness()
         self.loaded_index = (core.log.last_index or inf) if core.lost is None else inf
         """What stale reads wait for: the end of the loaded log, unless that is empty or damaged.
@@ -181,6 +195,7 @@ class Driver:
         self._recovery_warning = 0.0
         """When the next warning about recovery is due."""
         self._followed: int | None = None
+        self._leader_refused = False
         self._outbox = Outbox(
             max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
         )
@@ -248,6 +263,15 @@ class Driver:
             it for it in self._inbox if it.sender != member or isinstance(it, InstallSnapshot)
         )
         self.core.report_address(member)
+
+    def refusal(self, leadership: Leadership) -> Busy:
+        """The error for a proposal while this leader's disk is full, or it cannot commit."""
+        self.core.lacks_space = self.space.is_short or self.writer.lacks_space
+        if self.core.lacks_space and leadership.quorum_has_space():
+            return HandingOver("leadership is being transferred to a member that has space")
+        if self.core.lacks_space or self.commits.fault == NO_SPACE:
+            return NoSpace(NO_SPACE)
+        return Stalled(STALLED)
 
     def silence_of(self, member: int) -> float:
         """On the leader, seconds since the last message of ``member``."""
@@ -325,6 +349,7 @@ class Driver:
         core = self.core
         now = self._clock.now()
         self._ticker.count_quiet(now)  # N5
+        core.lacks_space = self.space.is_short or self.writer.lacks_space
         if self._inbox:
             self._step_messages(now)
         if core.conflict and not self.closing:
@@ -342,6 +367,9 @@ class Driver:
             core.tick()
             self._run_periodic_tasks(now)
         self._follow_leadership()
+        if core.leader_refuses_writes != self._leader_refused:
+            self._leader_refused = core.leader_refuses_writes
+            self.space.check_soon()
         if core.leader != self._followed:
             self._followed = core.leader
             if core.leader is not None:
@@ -396,6 +424,7 @@ class Driver:
         elif self._has_led or self.proposals.pending:
             self._has_led = False
             self._timings.end()
+            self.commits = CommitWatch()
             self._leader_state.end(self.core.term)
             if self.proposals.pending:
                 # released Python clients tell an unknown outcome by the word "leadership"
@@ -432,10 +461,12 @@ class Driver:
         if self._waiters:
             self._waiters.expire(now - grace)
         self.snapshots.expire_offers(self.core, now)
+        if self.core.leadership is not None:
+            self._watch_commits(self.core.leadership, now, grace)
         if self.writer.elapsed(now) > STALLED_WRITE and not self.writer.is_done:
             self._transfer_away()
         if self.space.is_due(now):
-            self._spawn(self._check_disk(now))
+            self._spawn(self.space.check(now=now, idle=now - self.writer.last))
             self.snapshots.bound_replay(self.core, self.applier.index, now)
             if self._eraser.is_due(self.applier.index):
                 self._spawn(self._eraser.run(self.core, self.applier.index))
@@ -443,19 +474,39 @@ class Driver:
             self._recovery_warning = now + RECOVERY_WARNING_INTERVAL
             log.warning("not voting until a leader has repaired the raft log")
 
-    async def _check_disk(self, now: float) -> None:
-        if await self.space.check(now=now, idle=now - self.writer.last):
+    def _watch_commits(self, leadership: Leadership, now: float, grace: float) -> None:
+        """Fail the proposals that cannot be committed, and tell the followers."""
+        core, commits, before = self.core, self.commits, self.commits.fault
+        commits.tick(
+            now,
+            applied=self.applier.index,
+            committed=core.log.committed,
+            last_index=core.log.last_index,
+            has_proposals=bool(self.proposals.pending) or self.writer.in_flight,
+            has_space=not core.lacks_space and leadership.quorum_has_space(),
+            grace=grace,
+        )
+        core.leader_refuses_writes = bool(commits.fault)
+        if commits.is_overdue and self.proposals.pending:
+            self._abort(OutcomeUnknown(NO_SPACE_YET if commits.fault == NO_SPACE else STALLED_YET))
+        if core.lacks_space and now - commits.since >= SPACE_REPORT_TIME:
             self._transfer_away()
+        if commits.fault and not before:
+            cause = "disks are full" if commits.fault == NO_SPACE else "no majority stores entries"
+            log.warning("refusing writes", reason=cause)
+        elif before and not commits.fault:
+            log.info("accepting writes again")
 
     def _on_full_disk(self, error: DiskFull) -> None:
-        """Fail the pending proposals, and transfer leadership to a member that has space."""
+        """Fail the pending proposals."""
         self.space.mark_full(error)
         if self.core.leadership is not None:
             self._abort(OutcomeUnknown(NO_SPACE_YET))
-            self._transfer_away()
 
     def _transfer_away(self) -> None:
-        if self.core.transfer_to_successor():
+        """Transfer leadership, unless the next leader would lack a quorum with space too."""
+        core = self.core
+        if core.leadership and core.leadership.quorum_has_space() and core.transfer_to_successor():
             log.warning("transferring leadership", reason="the disk is full or stalled")
             self.wakeup.set()
 

@@ -20,9 +20,9 @@ from lictor.raft.errors import (
     FarBehind,
     HandingOver,
     InvalidChange,
-    NoSpace,
     NotLeader,
     OriginalIsRunning,
+    Stalled,
     StorageError,
 )
 from lictor.raft.machine import StateMachine
@@ -34,7 +34,7 @@ from lictor.raft.transport.interfaces import LocatingTransport, Transport
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
-from .driver import NO_SPACE, Driver
+from .driver import Driver
 from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease
@@ -340,8 +340,8 @@ class Node:
     def propose(self, data: bytes) -> asyncio.Future[object]:
         """Replicate a command; the future resolves to the state machine's result.
 
-        The future fails with OutcomeUnknown if leadership is lost or the node stops first, and with
-        NotLeader if the command is certainly not committed.
+        The future fails with OutcomeUnknown if leadership is lost, the node stops or commits stall
+        first, and with NotLeader if the command is certainly not committed.
 
         Raises:
             NotLeader: retry on its ``leader``.
@@ -360,8 +360,8 @@ class Node:
             raise EntryTooLarge(size, config.max_entry_bytes)
         if proposals.pending >= config.max_apply_lag:
             raise Busy("too many proposals are waiting")
-        if driver.space.is_short:
-            raise NoSpace(NO_SPACE)
+        if driver.space.is_short or driver.commits.fault:
+            raise driver.refusal(leadership)
         waiting = leadership.uncommitted_bytes + proposals.queued_bytes
         if waiting and waiting + size > config.max_uncommitted_bytes:
             raise Busy(f"{waiting} bytes wait to be committed")
@@ -376,10 +376,13 @@ class Node:
 
         Raises:
             NotLeader: retry on its ``leader``.
+            Busy: retry later.
         """
         driver = self._driver
         if driver.closing or driver.core.leadership is None:
             raise NotLeader(None if driver.closing else driver.core.leader)
+        if driver.commits.is_overdue:  # disks that are only almost full can still be replaced
+            raise Stalled(driver.commits.fault)
         driver.wakeup.set()
         return driver.proposals.add_change(changes)
 
@@ -597,6 +600,12 @@ class Node:
     def lacks_space(self) -> bool:
         """Whether a full disk keeps this member from replicating."""
         return self._started is not None and self._started.writer.lacks_space
+
+    @property
+    def leader_refuses_writes(self) -> bool:
+        """Whether there is a leader, but it cannot commit: disks are full, or do not respond."""
+        core = self._driver.core
+        return core.leader is not None and core.leader_refuses_writes
 
     @property
     def is_recovering(self) -> bool:

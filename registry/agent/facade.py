@@ -255,7 +255,7 @@ class AgentFacade(Agent):
             return "its host has lost its address"
         if (reason := self.address_conflict() or self.cluster.unready()) or self._config.server:
             return reason
-        return "" if self._has_leader else "it reaches no server that has a leader"
+        return "" if self._has_leader else "it reaches no server that has a working leader"
 
     async def prepare_restart(self) -> None:
         """Keep this host's services in discovery: the agent is about to restart without them."""

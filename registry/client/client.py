@@ -426,7 +426,7 @@ class RemoteServers(WriteAPI):
         self._status = result_of(await self.send_call(Status()), ServerStatus)
 
     async def epoch(self) -> tuple[int, int] | None:
-        """The term of the log and the index of the last restore; ``None`` without a leader."""
+        """The log's term and the last restore's index; ``None`` while no leader accepts writes."""
         try:
             address, outcome = await self._failover.call(Status())
         except RegistryError:
@@ -435,7 +435,7 @@ class RemoteServers(WriteAPI):
         if not status.leader:
             self._failover.failed(address)
             return None
-        return status.last_term, status.restored_at
+        return None if status.leader_refuses_writes else (status.last_term, status.restored_at)
 
     @property
     def known_leader(self) -> bool:

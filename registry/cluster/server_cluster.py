@@ -295,6 +295,7 @@ class ServerCluster(Cluster):
             is_reached=self._pool.is_reached,
             awaits_removal=self._awaits_removal(),
             is_shut_out=raft.is_shut_out,
+            leader_refuses_writes=raft.leader_refuses_writes,
             has_moved_voter=raft.leader_id is None and bool(raft.moved_voters),
         )
         return server_unready(state)

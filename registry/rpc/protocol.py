@@ -75,6 +75,8 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Since format version 4."""
     wall: float = 0.0
     """Its clock, in seconds since the Unix epoch; 0 from an older release."""
+    leader_refuses_writes: bool = False
+    """Whether its leader cannot commit. Since format version 14."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is

@@ -242,6 +242,7 @@ class IncomingRPC:
             voters=tuple(sorted(node.configuration.all_voters)),
             commit_index=node.commit_index,
             wall=self._replica.clock.wall(),
+            leader_refuses_writes=node.leader_refuses_writes,
         )
 
     def _refusal(self, call: Call) -> str:

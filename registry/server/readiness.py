@@ -18,6 +18,7 @@ IS_COPY: Final = (
     "a server with its node ID has answered at another address; stop the one that is the copy; "
     "if the other server is gone for good, restart this one"
 )
+NO_WRITES: Final = "the cluster accepts no writes: a majority of the servers cannot store them"
 AWAITS_VOTERS: Final = (
     "it knows no leader, and a server's new address counts only once the others have agreed to it; "
     "start all servers, or restore the network; if a server is down for good, list all voters "
@@ -40,6 +41,7 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True):
     is_reached: bool
     awaits_removal: bool
     is_shut_out: bool = False
+    leader_refuses_writes: bool = False
     has_moved_voter: bool = False
     """Whether a voter's new address is not yet committed. Used only while there is no leader."""
 
@@ -55,6 +57,7 @@ def server_unready(state: ServerState) -> str:
         AWAITS_VOTERS: state.has_moved_voter and not state.has_leader,
         "it knows no leader": not state.has_leader,
         "its storage is full or damaged": state.has_storage_fault,
+        NO_WRITES: state.leader_refuses_writes,
         "it has not caught up with the leader": state.last_contact > MAX_LAG,
         "it has no vote yet": state.raft_id not in place,
         "the servers do not know its present address yet": not (is_recorded and state.is_known),

@@ -5,10 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from lictor import phrases
-from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
+from lictor.raft.errors import (
+    Busy,
+    EntryTooLarge,
+    HandingOver,
+    NoSpace,
+    NotLeader,
+    OutcomeUnknown,
+    Stalled,
+)
 from lictor.raft.node.node import Node
 from lictor.registry.errors import (
     MustWait,
@@ -44,6 +52,11 @@ T = TypeVar("T")
 
 ProposalHook: TypeAlias = Callable[[State, AnyCommand, asyncio.Future[object]], None]
 """Sees each proposed command with the future of its result."""
+
+PARTLY_APPLIED: Final = "raft has refused the rest of a write that is partly applied; repeat it"
+
+REFUSALS: Final[dict[type[Busy], type[RegistryError]]] = {NoSpace: Refused, Stalled: NoLeader}
+"""The error for each reason why Raft refuses a proposal, except for load."""
 
 
 class Replica:
@@ -90,8 +103,13 @@ class Replica:
             RegistryError: refused, or the outcome is unknown.
         """
         result: object = None
-        for step in steps(self.machine.state, command):
-            future = self._propose(step, origin)
+        for steps_done, step in enumerate(steps(self.machine.state, command)):
+            try:
+                future = self._propose(step, origin)
+            except RegistryError as error:
+                if steps_done:
+                    raise Unavailable(PARTLY_APPLIED) from error
+                raise
             if future is None:
                 raise NotLeader(None)
             await asyncio.wait((future,))
@@ -129,10 +147,8 @@ class Replica:
             applied = self.node.propose(entry)
         except (NotLeader, HandingOver):
             return None
-        except NoSpace as error:
-            raise Refused(str(error)) from error
         except Busy as error:
-            raise Overloaded(str(error)) from error
+            raise REFUSALS.get(type(error), Overloaded)(str(error)) from error
         except EntryTooLarge as error:
             raise TooLarge(str(error)) from error
         if admitted is not None:

@@ -22,7 +22,8 @@ def read_readiness(request: Request) -> Reply[Text]:
 
     A server is ready when it votes, has caught up, and is known at its present address. One server
     may be stopped when all are ready. A client agent is ready when the other agents have it as
-    alive, and it reaches a server that has a leader. The agent answers from what it already knows.
+    alive, and it reaches a server that has a leader. No agent is ready while the leader cannot
+    commit writes. The agent answers from what it already knows.
     """
     reason = request.agent.unready()
     if reason:
