@@ -10,7 +10,7 @@ from lictor.registry.compat import durations
 
 from . import debug_groups
 from .agent import AgentConfig, Listen
-from .debug_groups import HIDDEN
+from .hidden import HIDDEN, shown_entry, without_secrets
 
 Reading = Callable[[AgentConfig], Any]
 
@@ -145,9 +145,9 @@ _ROWS: Final[dict[str, Reading]] = {
     "CheckOutputMaxSize": _value("check_output_max_size"),
     "CheckReapInterval": _duration("timings.check_reap_interval"),
     "CheckUpdateInterval": _duration("check_update_interval"),
-    "Checks": lambda config: [_without_token(check) for check in config.checks],
+    "Checks": lambda config: without_secrets(config.checks),
     "ClientAddrs": _value("client_addrs"),
-    "ConfigEntryBootstrap": _value("config_entries.bootstrap"),
+    "ConfigEntryBootstrap": lambda config: list(map(shown_entry, config.config_entries.bootstrap)),
     "ConnectCAConfig": lambda config: dict.fromkeys(config.connect.ca_config, HIDDEN),
     "ConnectCAProvider": _value("connect.ca_provider"),
     "ConnectEnabled": _value("connect.enabled"),
@@ -288,7 +288,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "ServerMode": _value("server"),
     "ServerName": _value("server_name"),
     "ServerPort": _value("ports.server"),
-    "Services": lambda config: [_without_token(service) for service in config.services],
+    "Services": lambda config: without_secrets(config.services),
     "SessionTTLMin": _duration("session_ttl_min"),
     "SkipLeaveOnInt": _value("skip_leave_on_interrupt"),
     "StartJoinAddrsLAN": _value("start_join"),
@@ -315,37 +315,8 @@ _ROWS: Final[dict[str, Reading]] = {
     "VerifyServerHostname": _value("tls.internal_rpc.verify_server_hostname"),
     "Version": _value("version"),
     "VersionPrerelease": _constant(""),
-    "Watches": lambda config: [without_secrets(watch) for watch in config.watches],
+    "Watches": lambda config: without_secrets(config.watches),
 }
-
-
-def _without_token(definition: dict[str, Any]) -> dict[str, Any]:
-    """``definition`` with all nested tokens hidden."""
-
-    def hide(value: Any) -> Any:
-        if isinstance(value, list):
-            return [hide(element) for element in value]
-        if isinstance(value, dict):
-            return {
-                key: HIDDEN if key == "Token" and inner else hide(inner)
-                for key, inner in value.items()
-            }
-        return value
-
-    hidden: dict[str, Any] = hide(definition)
-    return hidden
-
-
-def without_secrets(watch: Any) -> Any:
-    """A watch, or a part of one, with its token and its handler's headers hidden."""
-    if isinstance(watch, list | tuple):
-        return [without_secrets(each) for each in watch]
-    if isinstance(watch, dict):
-        return {
-            key: HIDDEN if key.lower() in {"token", "header"} and inner else without_secrets(inner)
-            for key, inner in watch.items()
-        }
-    return watch
 
 
 def _joined(address: str) -> str:

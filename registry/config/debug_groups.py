@@ -7,9 +7,7 @@ from typing import Any, Final
 from lictor.registry.compat import durations
 
 from .agent import AgentConfig
-
-HIDDEN: Final = "hidden"
-"""The placeholder for a secret."""
+from .hidden import HIDDEN, shown_url, shown_webhook
 
 _UNLIMITED: Final = 1.7976931348623157e308
 """Go's largest float, which means an unlimited rate."""
@@ -44,6 +42,8 @@ def telemetry(config: AgentConfig) -> dict[str, Any]:
         "BlockedPrefixes": [rule[1:] for rule in rules if rule.startswith("-")],
         **circonus,
         "CirconusAPIToken": HIDDEN,
+        "CirconusAPIURL": shown_url(telemetry.circonus_api_url),
+        "CirconusSubmissionURL": shown_webhook(telemetry.circonus_submission_url),
         "Disable": False,
         "DisableHostname": telemetry.disable_hostname,
         "DogstatsdAddr": telemetry.dogstatsd_addr,

@@ -137,7 +137,7 @@ def test_credentials_in_a_handlers_url_are_sent_and_not_logged():
         handler("/break")("1", b"[]")
         assert not service.healthy
     with capture_logs() as logs:
-        handler("/?key=hidden")("2", b"[]")
+        handler("/hidden?key=hidden")("2", b"[]")
     assert logs
     assert not any(secret in str(logs) for secret in ("cret", "hidden"))
 

@@ -39,7 +39,7 @@ asyncio.run(RealScripts(SystemClock()).run(command, timeout=100, keep=1))
 """,
     "watch handler": """
 from lictor.daemon.watch_handlers import _script
-_script(command, "", "")("1", b"")
+_script(command, "")("1", b"")
 """,
     "demo": """
 from lictor.cli.demo.cluster import DemoProcess

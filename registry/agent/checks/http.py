@@ -10,6 +10,7 @@ from typing import Final, Protocol
 import msgspec
 
 from lictor import phrases
+from lictor.registry.config.hidden import shown_url
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
@@ -37,6 +38,11 @@ class HTTPRequest(msgspec.Struct, frozen=True, kw_only=True):
     server_name: str
     keep: int
     """Bytes to retain from the end of the body."""
+
+    @property
+    def description(self) -> str:
+        """How the check's output begins. Whoever may discover the service reads the output."""
+        return f"HTTP {self.method} {shown_url(self.url)}"
 
 
 class HTTPResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,9 +92,7 @@ async def probe(prober: HTTPProber, rules: CheckRules, *, keep: int) -> CheckRes
 def evaluate(request: HTTPRequest, response: HTTPResponse) -> CheckResult:
     """The check result for ``response``: 2xx passes, 429 warns, the rest is critical."""
     body = response.body.decode("utf-8", "replace")
-    output = (
-        f"HTTP {request.method} {request.url}: {response.status} {response.reason} Output: {body}"
-    )
+    output = f"{request.description}: {response.status} {response.reason} Output: {body}"
     if 200 <= response.status <= 299:
         return CheckResult(PASSING, output)
     return CheckResult(WARNING if response.status == 429 else CRITICAL, output)

@@ -9,6 +9,7 @@ from typing import Final
 import aiohttp
 
 from lictor.registry.compat.error_text import dial_failed, with_default_host
+from lictor.registry.config.hidden import shown_url
 from lictor.runtime.http_client import RequestFailed, open_response
 from lictor.runtime.tls_context import HTTP1
 
@@ -28,7 +29,7 @@ class RealHTTP:
 
     async def request(self, request: HTTPRequest) -> HTTPResponse:
         """See :class:`~.http.HTTPProber`."""
-        description = f"HTTP {request.method} {request.url}"
+        description = request.description
         if not _METHOD.fullmatch(request.method):
             raise ProbeFailed(f'Method "{request.method}" is not an HTTP method')
         _refuse_bad_url(request.url, description)
@@ -52,7 +53,8 @@ class RealHTTP:
             error = failure.__cause__
             if isinstance(error, aiohttp.TooManyRedirects):
                 target = error.history[-1].headers.get("Location", "") if error.history else ""
-                raise ProbeFailed(f"{description}: {failure}, the last to {target}") from error
+                reason = f"{failure}, the last to {shown_url(target)}"
+                raise ProbeFailed(f"{description}: {reason}") from error
             raise ProbeFailed(f"{description}: {_cause(error)}") from error
         except (OSError, ValueError) as error:  # from the URL or the TLS settings
             raise ProbeFailed(f"{description}: {error}") from error
@@ -82,7 +84,7 @@ def _cause(error: BaseException | None) -> str:
         case aiohttp.ClientConnectorError():
             return dial_failed(error.host, error.port or 0, error.os_error)
         case aiohttp.RedirectClientError():
-            return f"redirected to a URL that is not valid: {error}"
+            return f"redirected to a URL that is not valid: {shown_url(str(error))}"
         case aiohttp.InvalidURL():
             return "the URL is not valid; check its host and port"
         case aiohttp.ServerDisconnectedError():

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.templated_policies import services_of
+from lictor.registry.config.hidden import shown_url
 from lictor.registry.errors import NoToken, ReadElsewhere
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.acl import (
@@ -201,13 +202,32 @@ def list_roles(view: View, question: ListRoles) -> list[ACLRole]:
     return [_named(view, role) for role in ordered(found, key=lambda role: role.name.lower())]
 
 
-@query(acl=requires("acl"), since_rpc=2, lookup=True)
+def _visible_method(caller: Caller, _: object, method: AuthMethod | None) -> AuthMethod | None:
+    """``method`` without its credentials for the provider, unless the caller has ``acl:write``."""
+    caller.require("acl", "", "read")
+    if method is None or not method.config or caller.authorizer.allows("acl", "", "write"):
+        return method
+    config = dict(method.config)
+    for name, value in method.config.items():
+        if name.lower() == "serviceaccountjwt":
+            config[name] = HIDDEN
+        elif name.lower() in {"host", "jwksurl", "oidcdiscoveryurl"} and isinstance(value, str):
+            config[name] = shown_url(value)
+    return replace(method, config=config)
+
+
+def _visible_methods(caller: Caller, question: object, methods: list[AuthMethod]) -> object:
+    caller.require("acl", "", "read")
+    return [_visible_method(caller, question, method) for method in metered(methods)]
+
+
+@query(acl=_visible_method, since_rpc=2, lookup=True)
 def read_auth_method(view: View, question: ReadAuthMethod) -> AuthMethod | None:
     """See :class:`ReadAuthMethod`."""
     return view.get(view.state.auth_methods, question.name.lower())
 
 
-@query(acl=requires("acl"), since_rpc=2)
+@query(acl=_visible_methods, since_rpc=2)
 def list_auth_methods(view: View, _: ListAuthMethods) -> list[AuthMethod]:
     """See :class:`ListAuthMethods`."""
     return ordered(view.all(view.state.auth_methods), key=lambda method: method.name.lower())

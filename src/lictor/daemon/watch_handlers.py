@@ -35,7 +35,7 @@ from lictor.process.json_output import to_json
 from lictor.registry.agent.checks.result import Tail
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
-from lictor.registry.config.debug import without_secrets
+from lictor.registry.config.hidden import shown_webhook, without_secrets
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import Supervision
@@ -160,8 +160,9 @@ def _follow(watch: Watch, credentials: Credentials, ended: threading.Event) -> N
 # -- handlers -------------------------------------------------------------------------------------
 
 
-def _script(command: Sequence[str], shown: str, watch: str) -> Handle:
+def _script(command: Sequence[str], watch: str) -> Handle:
     """Runs ``command`` with the view on its stdin."""
+    shown = command[0]  # an argument may be a secret, and agent:read shows the log
 
     def handle(index: str, body: bytes) -> None:
         tail = Tail(SHOWN_BYTES)
@@ -179,7 +180,7 @@ def _script(command: Sequence[str], shown: str, watch: str) -> Handle:
                 "watch handler failed", watch=watch, handler=shown, error=reason, output=output
             )
         else:
-            log.debug("watch handler done", handler=shown, output=output)
+            log.debug("watch handler done", watch=watch, handler=shown, output=output)
 
     return handle
 
@@ -218,8 +219,8 @@ class Post:
 
     @property
     def shown(self) -> str:
-        """The URL for the log: without its query, which may hold a secret."""
-        return self.url.partition("?")[0]
+        """The URL for the log: without its path and query, which may hold a secret."""
+        return shown_webhook(self.url)
 
     def __call__(self, index: str, body: bytes) -> None:
         """Send the request and log the result."""
@@ -238,7 +239,7 @@ class Post:
         except (OSError, ValueError, http.client.HTTPException) as error:
             named.error("watch handler not reached", error=str(error))
         else:
-            log.debug("watch handler done", handler=self.shown, output=output)
+            named.debug("watch handler done", output=output)
 
     def _opener(self) -> urllib.request.OpenerDirector:
         """An opener that uses the environment's HTTP proxy, except for loopback."""
@@ -321,12 +322,12 @@ def _command(words: Any, line: Any, watch: str) -> Handle:
         if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
             raise InvalidConfig('watches: "args" takes strings, such as ["/bin/notify", "-v"]')
         if words:
-            return _script(words, " ".join(words), watch)
+            return _script(words, watch)
     if not isinstance(line, str | None):
         raise InvalidConfig('watches: "handler" takes one shell command; for a list, use "args"')
     if not line:
         raise InvalidConfig('watches: each needs "args", "handler" or handler_type = "http"')
-    return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], line, watch)
+    return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], watch)
 
 
 def _without_credentials(url: str) -> tuple[str, dict[str, str]]:

@@ -26,7 +26,9 @@ MAX_SECONDS: Final = 600
 
 SECRET_FLAGS: Final = {
     b"encrypt": re.compile(rb"."),
-    b"hcl": re.compile(rb"token|encrypt|secret|key|password|header|join|\\", re.IGNORECASE),
+    b"hcl": re.compile(
+        rb"token|encrypt|secret|key|password|header|join|check|watch|config|://|\\", re.IGNORECASE
+    ),
     **dict.fromkeys((b"join", b"join-wan", b"retry-join", b"retry-join-wan"), re.compile(rb"=")),
 }
 """Agent flags that may hold a secret, each with the marker of such a value."""

@@ -44,6 +44,16 @@ async def test_the_status_decides(status, verdict):
     assert found.output == f"HTTP GET {web.url}/x: {status} Output: {body.decode()}"
 
 
+@pytest.mark.parametrize("location", [None, "/loop?key=SECRET", "ftp://a:SECRET@b/?key=SECRET"])
+async def test_the_output_has_no_credential_of_the_url(location):
+    answer = reply("302 Found", b"", Location=location) if location else reply("200 OK")
+    async with Web(answer) as web:
+        for origin in (f"127.0.0.1:{web.port}", f"127.0.0.1:{UNUSED}", "127.0.0.1:port", "a b"):
+            found = await http(f"http://user:SECRET@{origin}/health?key=SECRET")
+            assert ("SECRET" in found.output, "/health" in found.output) == (False, True)
+        assert "key=SECRET" in str(web.heads[0])
+
+
 async def test_a_request_carries_consuls_headers():
     async with Web(reply("200 OK")) as web:
         await http(web.url + "/x?a=b")
