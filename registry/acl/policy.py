@@ -169,6 +169,8 @@ def rules_problem(rules: str) -> str:
         validate_rules(rules)
         if problem := repeated_key(rules, skipped=_refuse):
             return f"Rules: {problem}"
+        if problem := next(ineffective_denies(rules), ""):
+            return f"Rules: {problem}"
     except Refused as error:
         return str(error)
     return ""
@@ -198,15 +200,58 @@ def _respelled_keys(items: dict[str, Any]) -> Iterator[str]:
 
 
 def ignored_key(text: str) -> str:
-    """The first key of valid rules that has no effect, in words. It may be a mistyped ``deny``."""
+    """The first key of valid rules that has no effect, in words."""
+    unknown = min((key for key, _ in _unknown_items(_in_lower_case(items_of(text)))), default=None)
+    return "" if unknown is None else f"Rules: {_quoted(unknown)} is unknown, and has no effect"
+
+
+def ineffective_denies(text: str) -> Iterator[str]:
+    """Each deny of valid rules that does not cover what it seems to, in words.
+
+    An unknown rule that only grants is spared, because it may be for a feature that Lictor lacks.
+    """
+    if "deny" not in text.lower() and "\\" not in text:  # parsing is slow
+        return
     items = _in_lower_case(items_of(text))
-    unknown = items.keys() - {"acl", "keyring", "operator", *OPERATOR_PARTS}
+    for key, value in _unknown_items(items):
+        if _mentions_deny([key.rpartition(".")[2], value]):
+            yield f"{_quoted(key)} is unknown, so its deny has no effect; correct or remove it"
+    for kind, _, _ in _KINDS:
+        for block in items.get(kind, []):
+            if any(isinstance(value, str) and _mentions_deny(value) for value in block.values()):
+                yield f'a deny of {kind} has no name; write {kind} "NAME" {{ policy = "deny" }}'
+    for rule in parse_rules(text):
+        if rule.name.endswith("*") and "deny" in {rule.access, rule.intentions}:
+            yield (
+                f"{rule} ends in a star, which is no pattern; to deny all names that start so, "
+                f"write {rule.resource}_prefix {_quoted(rule.name.rstrip('*'))}"
+            )
+
+
+def _unknown_items(items: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """The key, such as ``service.intention``, and the value of each item that is not read."""
+    known = {"acl", "keyring", "operator", *OPERATOR_PARTS, *(kind for kind, _, _ in _KINDS)}
+    yield from ((key, value) for key, value in items.items() if key not in known)
     for kind, resource, _ in _KINDS:
-        unknown.discard(kind)
         fields = {"policy", "intentions"} if resource == "service" else {"policy"}
         for _, body in _bodies(kind, items.get(kind, [])):
-            unknown |= {f"{kind}.{key}" for key in body if key.lower() not in fields}
-    return f"Rules: {_quoted(min(unknown))} is unknown, and has no effect" if unknown else ""
+            for key, value in body.items():
+                if key.lower() not in fields:
+                    yield f"{kind}.{key}", value
+
+
+def _mentions_deny(value: Any) -> bool:
+    """Whether a key or a string at any depth of ``value`` is ``deny``."""
+    pending = [value]
+    while pending:
+        match pending.pop():
+            case dict() as block:
+                pending += [*block, *block.values()]
+            case list() as elements:
+                pending += elements
+            case str() as word if word.strip().lower() == "deny":
+                return True
+    return False
 
 
 def items_of(text: str, limit: input_limits.Limit | None = None) -> dict[str, Any]:

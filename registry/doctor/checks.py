@@ -81,6 +81,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "http-api-open": cluster.open_apis,
         "gateway-wildcard-wide": compatibility.wide_wildcards,
         "policy-repeats-key": compatibility.repeated_keys,
+        "policy-deny-ineffective": compatibility.denies_without_effect,
         "binding-rule-any-namespace": logins.rules_without_namespace,
     },
     "certificates": {

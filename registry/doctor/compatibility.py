@@ -10,9 +10,11 @@ from lictor.connect.discovery.config_entries import (
     IngressGateway,
     TerminatingGateway,
 )
-from lictor.registry.acl.policy import repeated_key
+from lictor.registry.acl.policy import ineffective_denies, parse_rules, repeated_key
+from lictor.registry.errors import Refused
 from lictor.registry.hcl import MalformedHCL
 from lictor.registry.limits.budget import metered
+from lictor.shell import command_line
 
 from .facts import Facts, Finding, known, warning
 
@@ -59,3 +61,15 @@ def repeated_keys(facts: Facts) -> Iterator[Finding]:
                 f"{problem}, and only the last value counts",
                 "Write the rules with one value: lictor acl policy update -name=NAME -rules=@FILE",
             )
+
+
+def denies_without_effect(facts: Facts) -> Iterator[Finding]:
+    """Every deny of a stored policy covers what it seems to."""
+    for policy in metered(known(facts.policies)):
+        try:
+            parse_rules(policy.rules)
+        except Refused:  # such rules grant nothing
+            continue
+        if problem := next(ineffective_denies(policy.rules), ""):
+            update = command_line("lictor acl policy update -id={} -rules=@FILE", policy.id)
+            yield warning(policy.name, problem, f"Correct the rules, with `{update}`.")

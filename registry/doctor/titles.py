@@ -36,6 +36,7 @@ FAULTS: Final = {
     "http-api-open": "An HTTP API accepts anonymous writes from other hosts",
     "gateway-wildcard-wide": "A gateway has a wide wildcard",
     "policy-repeats-key": "A policy gives one key two values",
+    "policy-deny-ineffective": "A policy has a deny without effect",
     "binding-rule-any-namespace": "A binding rule ignores Kubernetes namespaces",
     "agent-certificate-expiring": "An agent's certificate or CA needs renewal",
     "ca-not-initialized": "The certificate authority has no root",

@@ -2,8 +2,9 @@
 
 import asyncio
 
+import pytest
 from support import consul_snapshots as saved
-from support.simulated_acl import MANAGED, ROOT
+from support.simulated_acl import MANAGED, READER, ROOT, grant, with_acls
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
@@ -64,3 +65,26 @@ async def test_the_full_report_has_the_form_of_the_agent(cluster, monkeypatch, c
     assert await cluster.status("s0", "PUT", "/v1/snapshot", saved.archive(*records)) == 200
     assert "Consul 1.14" in await report("s0")
     assert "Consul 1.22" in await report("c")
+
+
+@pytest.mark.parametrize("deny", ['key_prefx "secret/"', 'key_prefix "secret/*"'])
+@with_acls(1)
+async def test_a_deny_without_effect_is_refused_and_a_stored_one_is_reported(cluster, deny):
+    rules = f'key_prefix "" {{ policy = "read" }} {deny} {{ policy = "deny" }}'
+    policy = await cluster.manage("PUT", "/v1/acl/policy", {"Name": "new"})
+    legacy = await cluster.manage("PUT", "/v1/acl/create", {"Name": "new"})
+    for path, body in (
+        ("policy", {"Name": "other"}),
+        (f"policy/{policy['ID']}", {"Name": "new"}),
+        ("create", {}),
+        ("update", legacy),
+    ):
+        for name in ("s0", "c"):
+            status, text = await cluster.request(
+                name, "PUT", f"/v1/acl/{path}", body | {"Rules": rules}, token=ROOT
+            )
+            assert (status >= 400, b"key_pref" in text) == (True, True)
+    assert await reported(cluster, "policy-deny-ineffective", ROOT) == "ok"
+    await grant(cluster, READER, rules)
+    assert await cluster.status("s0", "GET", "/v1/kv/secret/db", token=READER) == 404
+    assert await reported(cluster, "policy-deny-ineffective", ROOT) == {"pa"}
