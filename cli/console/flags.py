@@ -11,6 +11,7 @@ from __future__ import annotations
 import keyword
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -60,10 +61,12 @@ def _parse_integer(text: str) -> int:
 class Kind(Generic[T]):
     """The type of a flag's value. ``name`` is its placeholder in the help."""
 
-    def __init__(self, name: str, read: Callable[[str], T]) -> None:
+    def __init__(self, name: str, read: Callable[[str], T], *, separator: str = "") -> None:
         self.name = name
         self.read = read
         """The parser; raises ValueError with the reason."""
+        self.separator = separator
+        """In a pair, what follows the key. A repeatable flag takes each key once."""
 
 
 def text_named(name: str) -> Kind[str]:
@@ -96,7 +99,7 @@ UINT: Final = Kind("uint", _between(0, 2**64 - 1))
 DURATION: Final = Kind("duration", parse_duration)
 DECIMAL: Final = Kind("uint", parse_uint)
 """Like :data:`UINT`, but a leading zero does not make it octal."""
-PAIR: Final = Kind("value", _split_pair)
+PAIR: Final = Kind("value", _split_pair, separator="=")
 """``key=value``, as a tuple of two."""
 
 
@@ -112,6 +115,7 @@ class Flag(click.Option):
         default: object = None,
         multiple: bool = False,
         http: bool = False,
+        for_several: str = "",
     ) -> None:
         self.word = name.lstrip("-")
         self.variable = self.word.replace("-", "_")
@@ -120,6 +124,8 @@ class Flag(click.Option):
         super().__init__((f"-{self.word}", self.variable), help=text, multiple=multiple)
         self.kind = kind
         self.http = http
+        self.for_several = for_several
+        """The flag to suggest if this one is repeated."""
         self.text = " ".join(text.split())
         self.switch = kind is BOOL
         self.fallback: object = (
@@ -144,7 +150,13 @@ class Flag(click.Option):
 
 
 def flag(
-    name: str, kind: Kind[Any], text: str, *, default: object = None, multiple: bool = False
+    name: str,
+    kind: Kind[Any],
+    text: str,
+    *,
+    default: object = None,
+    multiple: bool = False,
+    for_several: str = "",
 ) -> Callable[[F], F]:
     """Add the flag ``name`` to a command, which receives its value as a keyword argument.
 
@@ -155,7 +167,9 @@ def flag(
 
     def attach(function: F) -> F:
         parameters = function.__dict__.setdefault("__click_params__", [])
-        parameters.append(Flag(name, kind, text, default=default, multiple=multiple))
+        parameters.append(
+            Flag(name, kind, text, default=default, multiple=multiple, for_several=for_several)
+        )
         return function
 
     return attach
@@ -168,6 +182,15 @@ class GivenFlag(NamedTuple):
     text: str
     words: tuple[str, ...]
     """The one or two words as they were typed."""
+
+    @property
+    def target(self) -> str | None:
+        """What a later occurrence could overwrite: the flag, or a key. ``None`` in a list."""
+        if not self.flag.multiple:
+            return f"-{self.flag.word}"
+        if separator := self.flag.kind.separator:
+            return f'the key "{self.text.partition(separator)[0]}" of -{self.flag.word}'
+        return None
 
 
 class CommandLine(NamedTuple):
@@ -260,10 +283,15 @@ def values_of(flags: Collection[Flag], given: Iterable[GivenFlag]) -> dict[str, 
 
 
 def _refuse_repeats(given: Iterable[GivenFlag], overridable: Collection[str]) -> None:
-    names = [one.word for one, _, _ in given if not one.multiple]
-    for name in names:
-        if names.count(name) > (2 if name in overridable else 1):
-            raise BadFlag(f"Error: -{name} is repeated, but takes one value")
+    counts: Counter[str] = Counter()
+    for occurrence in given:
+        if (target := occurrence.target) is None:
+            continue
+        counts[target] += 1
+        if counts[target] > (2 if occurrence.flag.word in overridable else 1):
+            other = occurrence.flag.for_several
+            advice = f"; for several, use {other}" if other else ""
+            raise BadFlag(f"Error: {target} is repeated, but takes one value{advice}")
 
 
 def _stray_argument(line: CommandLine) -> str:

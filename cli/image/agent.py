@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import os
 import socket
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lictor.cli.commands.agent.flags import PATHS, flags
-from lictor.cli.console.flags import split, values_of
+from lictor.cli.console.flags import GivenFlag, split, values_of
 from lictor.process.errors import BadFlag, Failure
+from lictor.process.terminal import echo
 from lictor.registry.config import InvalidConfig, sources
 from lictor.registry.config.consul_directory import (
     GOSSIP_LOG,
@@ -70,7 +72,9 @@ def _plan(
         words = ["-server", "-bootstrap-expect=1", "-bind=127.0.0.1", "-client=0.0.0.0"]
         words.append(f"-data-dir={folders.home}")
     is_as_given = names_program and not folders.replaces_consul
-    values: dict[str, Any] = values_of(flags(), split(flags(), words or ()).flags)
+    given_flags = split(flags(), words or ()).flags
+    values: dict[str, Any] = values_of(flags(), given_flags)
+    _warn_of_repeats(given_flags)
     paths = [Path(path) for path in values[PATHS]]
     named = {path.resolve() for path in paths}
     names_folder = folders.config.resolve() in named
@@ -117,11 +121,18 @@ def _plan(
     return Agent(_without_overridden(whole), None if values["dev"] else data)
 
 
+def _warn_of_repeats(given_flags: Iterable[GivenFlag]) -> None:
+    """A compose file for Consul may repeat a flag, and must still start."""
+    for target, count in Counter(given.target for given in given_flags).items():
+        if target and count > 1:
+            echo(f"==> The command repeats {target}; the last value counts.", err=True)
+
+
 def _without_overridden(words: Sequence[str]) -> list[str]:
     """Keep the last occurrence of each single flag, since the agent refuses a repeated one."""
     line = split(flags(), words)
-    last = {given.flag.word: given for given in line.flags}
-    kept = [given for given in line.flags if given.flag.multiple or last[given.flag.word] is given]
+    last = {given.target: given for given in line.flags}
+    kept = [given for given in line.flags if not given.target or last[given.target] is given]
     return [*(word for given in kept for word in given.words), *line.args]
 
 

@@ -69,6 +69,27 @@ def test_a_repeated_single_flag_is_refused(path, refused):
                 assert error == Mentions(f"-{flag.word} ... repeated")
 
 
+@every_command
+def test_a_repeated_key_is_refused(path, refused):
+    for flag in TREE[path].flags:
+        if separator := flag.kind.separator:
+            words = (f"-{flag.word}={key}{separator}{value}" for key, value in ("a1", "b2", "a3"))
+            assert refused(path, *words) == Mentions(f'"a" ... -{flag.word} ... repeated')
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("acl token create -templated-policy=a -templated-policy=b", "-templated-policy-file"),
+        ("acl role create -name=r -templated-policy=a -var=name:x -var=Name:y", "repeated"),
+        ("acl token delete -id=a -accessor-id=b", "alias"),
+    ],
+)
+def test_no_value_replaces_or_hides_another(lictor, agent, line, error):
+    outcome = lictor(*line.split())
+    assert (outcome.code, outcome.stderr, agent.requests) == (1, Mentions(error), [])
+
+
 @pytest.mark.parametrize("path", [path for path in TREE if not TREE[path].interspersed])
 def test_a_flag_after_an_argument_is_refused(path, refused):
     if TREE[path].program_at != 0:  # there it belongs to the program

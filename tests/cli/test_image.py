@@ -205,6 +205,12 @@ def test_a_variable_overrides_the_default_address_but_no_flag(value):
     assert planned("agent -bind=10.0.0.6", CONSUL_BIND=value)["bind"] == "10.0.0.6"
 
 
+def test_a_command_for_consul_may_repeat_a_flag(capsys):
+    found = planned("agent -ui -node a -node-meta=k:1 -join=x -ui --node=b -node-meta k:2 -join=y")
+    assert (found["node"], found["node_meta"], found["join"]) == ("b", (("k", "2"),), ("x", "y"))
+    assert "-node;" in capsys.readouterr().err
+
+
 def test_a_file_turns_off_what_a_container_without_a_command_turns_on():
     folders().save_local_config(
         '{"ui": false, "connect": {"enabled": false}, "ports": {"grpc": -1}}'

@@ -30,9 +30,11 @@ def grant_flags(function: F) -> F:
     text = "Grant the templated policies in a JSON or HCL file."
     function = flag("-templated-policy-file", TEXT, text, default="")(function)
     text = "Grant a templated policy, such as builtin/service; see -var."
-    function = flag("-templated-policy", TEXT, text, default="")(function)
+    function = flag(
+        "-templated-policy", TEXT, text, default="", for_several="-templated-policy-file"
+    )(function)
     for name, text in (
-        ("-var", "A variable of the templated policy, as name:value. May be repeated."),
+        ("-var", "A variable of the templated policy, as name:value."),
         ("-node-identity", "Grant a node identity, as node:dc. May be repeated."),
         ("-service-identity", "Grant a service identity, as name[:dc1,dc2]. May be repeated."),
         ("-policy-name", "Link a policy by name. May be repeated."),
@@ -57,7 +59,8 @@ def templated_update_flags(function: F) -> F:
         ("-append-templated-policy-file", "Add the templated policies in a JSON or HCL file."),
         ("-append-templated-policy", "Add a templated policy; see -var."),
     ):
-        function = flag(name, TEXT, text, default="")(function)
+        file_flag = "" if name.endswith("-file") else f"{name}-file"
+        function = flag(name, TEXT, text, default="", for_several=file_flag)(function)
     return function
 
 

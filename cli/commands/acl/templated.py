@@ -65,7 +65,7 @@ def read(agent: HTTPClient, name: str, meta: bool, format: str) -> None:
 @group.command("preview", http=Http.SERVER, summary="Show the rules of a templated policy")
 @flag("-name", TEXT, "The name of the templated policy.", default="")
 @flag("-file", TEXT, "A JSON or HCL file with one templated policy.", default="")
-@flag("-var", VALUE, "A variable, as name:value. May be repeated.", multiple=True)
+@flag("-var", VALUE, "A variable, as name:value.", multiple=True)
 @format_flag
 def preview(
     agent: HTTPClient,
@@ -106,6 +106,8 @@ def template_variables(texts: Iterable[str], flag_name: str, separator: str) -> 
         key, has_value, value = text.partition(separator)
         if not has_value or key.lower() != "name":
             raise Failure(f'Error: {flag_name} takes name{separator}VALUE, not "{text}"')
+        if found:
+            raise Failure(f"Error: {flag_name} is repeated, but a template takes one name")
         found["Name"] = value
     return found
 

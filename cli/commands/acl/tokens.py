@@ -117,7 +117,7 @@ def read(
     $ lictor acl token read -id=986193
     $ lictor acl token read -self
     """
-    identity = id or accessor_id
+    identity = _identity(id, accessor_id)
     if not self and not identity:
         raise Failure("Error: -id is required")
     path = "/v1/acl/token/self"
@@ -178,7 +178,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
 
     $ lictor acl token update -id=986193 -append-policy-name=deploy
     """
-    identity = given["id"] or given["accessor_id"]
+    identity = _identity(given["id"], given["accessor_id"])
     if not identity:
         raise Failure("Error: -id is required; `lictor acl token list` shows the accessor IDs")
     accessor = find_token(agent, identity)
@@ -200,6 +200,13 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     if keeps_all:
         echo("Note: the token keeps its grants; -no-merge removes them", err=True)
     show_token(answer, format, partial(output.token, meta=meta))
+
+
+def _identity(id_: str, accessor_id: str) -> str:
+    """The value of ``-id`` or of its alias."""
+    if id_ and accessor_id:
+        raise Failure("Error: -accessor-id is an alias of -id; give only one")
+    return id_ or accessor_id
 
 
 def _merged_kinds(given: dict[str, Any]) -> set[str]:
@@ -227,7 +234,7 @@ def clone(agent: HTTPClient, meta: bool, format: str, **given: str) -> None:
 
     $ lictor acl token clone -id=986193 -description="second CI"
     """
-    identity, description = given["id"] or given["accessor_id"], given["description"]
+    identity, description = _identity(given["id"], given["accessor_id"]), given["description"]
     if not identity:
         raise Failure("Error: -id is required; `lictor acl token list` shows the accessor IDs")
     accessor = find_token(agent, identity)
@@ -247,7 +254,7 @@ def delete(agent: HTTPClient, id: str, accessor_id: str) -> None:
     """
     if not id and not accessor_id:
         raise Failure("Error: -id is required")
-    accessor = find_token(agent, id or accessor_id)
+    accessor = find_token(agent, _identity(id, accessor_id))
     with error_prefix(f'Error deleting token "{accessor}"'):
         agent.delete(f"/v1/acl/token/{accessor}")
     echo(f'Token "{accessor}" deleted successfully')

@@ -141,7 +141,7 @@ def _pair(text: str) -> tuple[str, str]:
 
 
 NUMBER: Final = Kind("value", _number)
-PAIR: Final = Kind("key:value", _pair)
+PAIR: Final = Kind("key:value", _pair, separator=":")
 _KINDS: Final[dict[str, Kind[Any]]] = {
     "text": VALUE,
     "list": VALUE,

@@ -23,6 +23,7 @@ from time import time
 import click
 import pytest
 from support import processes
+from support.command_lines import last_wins
 from support.host_records import adoption_body
 from support.polling import wait_for
 from support.processes import MESH
@@ -533,7 +534,7 @@ def test_bad_flags_and_arguments(recorded, check, line):
     for value in BAD_VALUES[: None if ALL_CASES else 2]:
         lines = [[*words[:at], value, *words[at + 1 :]] for at in range(end, len(words))]
         lines += [
-            [*words[:end], f"-{flag}={value}", *words[end:]]
+            last_wins([*words[:end], f"-{flag}={value}", *words[end:]])
             for flag in flags
             if not (flag in waits and value.endswith("h"))
         ]

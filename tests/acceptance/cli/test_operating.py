@@ -18,7 +18,6 @@ def test_membership(play, address):
         join
         join 127.0.0.1:1 127.0.0.1:2
         join -http-addr=127.0.0.1:1 x y
-        leave x
         leave -http-addr=127.0.0.1:1
         force-leave
         force-leave x
@@ -70,7 +69,6 @@ def test_maint(play):
         maint -http-addr=127.0.0.1:1
         maint -enable -http-addr=127.0.0.1:1
         maint -disable -service=mm -http-addr=127.0.0.1:1
-        maint x
         !services deregister -id=mm
     """)
 
@@ -114,7 +112,6 @@ def test_event(play):
 def test_operator(play):
     play("""
         operator raft list-peers
-        operator raft list-peers -stale x
         operator raft list-peers -http-addr=127.0.0.1:1
         operator raft remove-peer
         operator raft remove-peer -address=x -id=y

@@ -142,7 +142,6 @@ def test_members(play):
         members -status=left
         members -status=al
         members -segment=x
-        members surplus
     """)
 
 

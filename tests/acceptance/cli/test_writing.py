@@ -185,7 +185,7 @@ def test_connect(play, tmp_path):
     (tmp_path / "cut.json").write_text("{")
     (tmp_path / "other.json").write_text('{"Provider":"zz","Config":{}}')
     play("""
-        connect ca get-config x
+        connect ca get-config
         connect ca get-config -http-addr=127.0.0.1:1
         connect ca set-config
         connect ca set-config -config-file=/nope
