@@ -22,7 +22,7 @@ from lictor.registry.model.acl import (
     ACLToken,
 )
 from lictor.registry.model.hosts import REPLICATION_POLICY
-from lictor.registry.model.records import LOCK_FLAGS, SEMAPHORE_FLAGS
+from lictor.registry.model.records import LOCK_FLAGS, SEMAPHORE_FLAGS, ServiceIntentions
 from lictor.registry.state.commands.migration.restore import external_nodes
 from lictor.registry.state.commands.seeds import is_used
 from lictor.registry.state.consul_owned import consul_owns
@@ -62,7 +62,8 @@ def _config_entries(state: State) -> Iterator[str]:
         return
     for table in (state.config_entries, state.intentions):
         for entry in table.rows.values():
-            name = f"{KIND_OF.get(type(entry), INTENTIONS)}/{entry.name}"
+            kind = INTENTIONS if isinstance(entry, ServiceIntentions) else KIND_OF[type(entry)]
+            name = f"{kind}/{entry.name}"
             if entry.modify_index > entry.create_index or not is_used(state, name.lower()):
                 yield name
 
