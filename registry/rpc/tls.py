@@ -122,8 +122,8 @@ class Security:
             raise
         self._config = config
 
-    def poll(self, *, now: float) -> None:
-        """Load replaced files, and end the connections that they no longer allow.
+    def poll(self, *, now: float, wall: float) -> None:
+        """Load replaced files, and end the connections that they or the time no longer allow.
 
         After the first call, each new connection looks at the files too.
         """
@@ -137,6 +137,7 @@ class Security:
             log.error("replaced TLS files are unusable; the previous ones stay", error=failure)
         if failure and self._failed_polls % POLLS_PER_RETRY == 1:
             self._files.refresh()  # the cause may be outside of the files
+        self._streams.retire_expired(now=now, wall=wall)
         self.review_connections(now=now)
 
     def review_connections(self, *, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Ends the TLS connections that the agent's current certificates would not open again."""
+"""Ends the TLS connections that would not open again, as a certificate is replaced or expired."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ DISTRUSTED_GRACE: Final = 2.0
 """Seconds for the requests in flight on a connection whose peer's CA was removed."""
 
 SUPERSEDED_GRACE: Final = 60.0
-"""The same on an RPC connection that this agent opened with its previous certificate."""
+"""The same on an RPC connection that this agent opened with its previous certificate, and on any
+connection whose peer's certificate has expired."""
 
 
 @runtime_checkable
@@ -87,6 +88,11 @@ class OpenStreams:
         self._streams: WeakKeyDictionary[SecureStream, Terms] = WeakKeyDictionary()
         self._deadlines: dict[SecureStream, float] = {}
         self._is_reviewed = True
+        self._new_expiries: WeakKeyDictionary[SecureStream, float] = WeakKeyDictionary()
+        """When the peers' certificates expire, as Unix times, until the next poll."""
+        self._expiries: WeakKeyDictionary[SecureStream, float] = WeakKeyDictionary()
+        """The same on the monotonic clock, so that a wall clock that jumps ends no connection."""
+        self._next_expiry = inf
 
     def observe(self, contexts: Iterable[tuple[ssl.SSLContext | None, Terms]]) -> None:
         """Track the connections of ``contexts``, which replace the previous ones."""
@@ -103,6 +109,30 @@ class OpenStreams:
         self._check(terms.role, stream)
         self._streams[stream] = terms
         self._is_reviewed &= terms is self._current.get(terms.role)
+        if verified := stream.get_extra_info("ssl_object").getpeercert():
+            self._new_expiries[stream] = ssl.cert_time_to_seconds(verified["notAfter"])
+
+    def retire_expired(self, *, now: float, wall: float) -> None:
+        """Retire the connections whose peer's certificate has expired since the handshake."""
+        while self._new_expiries:
+            stream, end = self._new_expiries.popitem()
+            self._expiries[stream] = now + end - wall
+            self._next_expiry = min(self._next_expiry, self._expiries[stream])
+        if now < self._next_expiry:
+            return
+        expired = [stream for stream, end in self._expiries.items() if end <= now]
+        for stream in expired:
+            del self._expiries[stream]
+        self._next_expiry = min(self._expiries.values(), default=inf)
+        if still_open := [stream for stream in expired if not stream.is_closing()]:
+            log.info("closing connections with expired certificates", connections=len(still_open))
+        for stream in still_open:
+            self._close_by(stream, now + SUPERSEDED_GRACE)
+
+    def _close_by(self, stream: SecureStream, deadline: float) -> None:
+        self._deadlines[stream] = min(deadline, self._deadlines.get(stream, inf))
+        if isinstance(protocol := stream.get_protocol(), Retirable):
+            protocol.retire()
 
     def review(self, *, now: float) -> None:
         """Retire the connections that the terms no longer allow, and close the overdue ones."""
@@ -129,8 +159,6 @@ class OpenStreams:
                 grace = SUPERSEDED_GRACE  # before the server drops the previous one's CA
             else:
                 continue
-            self._deadlines[stream] = min(now + grace, self._deadlines.get(stream, inf))
-            if isinstance(protocol, Retirable):
-                protocol.retire()
+            self._close_by(stream, now + grace)
         if distrusted:
             log.info("closing connections after a change of trusted CAs", connections=distrusted)

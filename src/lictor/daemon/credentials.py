@@ -38,7 +38,7 @@ async def follow_credentials(agent: RunningAgent, files: ConfigFiles, clock: Clo
         agent.tokens.on_reread = reread
     while True:
         try:
-            agent.port.security.poll(now=clock.now())
+            agent.port.security.poll(now=clock.now(), wall=clock.wall())
             if agent.tokens is not None:
                 look()
         except Exception:  # one bad file must not end all later rotations
