@@ -87,9 +87,7 @@ class TrustedProxies(Record, frozen=True, kw_only=True):
     """The load balancers in front of a listener, whose forwarded headers it believes."""
 
     cidrs: tuple[str, ...] = msgspec.field(name="CIDRs", default=())
-    """The networks that the load balancers connect from, such as ``10.0.8.0/24``. Without it, every
-    peer is trusted. Set this or ``Hops``.
-    """
+    """Required. The networks that the load balancers connect from, such as ``10.0.8.0/24``."""
     hops: Uint32 = Uint32(0)
     """How many proxies before the gateway append to ``X-Forwarded-For``, up to 16. Default: 1."""
     headers: tuple[str, ...] = ()

@@ -46,7 +46,7 @@ def listener_problems(listener: APIListener) -> Iterator[str]:
 
 def _proxy_problems(proxies: TrustedProxies) -> Iterator[str]:
     if not proxies.cidrs and not proxies.hops:
-        yield "CIDRs or Hops is required"
+        yield "CIDRs is required"
     if proxies.hops > MAX_HOPS:
         yield f"Hops must be at most {MAX_HOPS}"
     if len(proxies.cidrs) > MAX_ITEMS:

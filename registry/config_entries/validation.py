@@ -24,6 +24,7 @@ from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
 from .bodies import IntentionsBody
 from .empty_blocks import without_empty_blocks
+from .exposure import exposure_problems
 from .kinds import KINDS
 from .problems import Misnamed
 from .verbatim import with_verbatim
@@ -107,17 +108,17 @@ def _checked(kind: str, written: AnyEntry | IntentionsBody) -> AnyConfigEntry:
 
 
 def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
-    """:func:`read_entry` for a user's write. It also refuses an extension that would deny everyone.
+    """:func:`read_entry` for a user's write, which must not deny everyone or admit too many.
 
-    An entry that is imported, or that an agent starts with, keeps such an extension, and has no
-    ``verbatim``.
+    An entry that is imported, or that an agent starts with, keeps such an extension or setting, and
+    has no ``verbatim``.
     """
     zeros: list[str] = []
     written = decode_entry(kind, document, zeros)
     entry = with_verbatim(_checked(kind, written), written, zeros)
     if isinstance(entry, ProxyDefaults | Mesh) and written.name.lower() not in {"", entry.name}:
         raise Misnamed(kind, entry.name)
-    if problems := list(argument_problems(entry, restricting=True)):
+    if problems := [*argument_problems(entry, restricting=True), *exposure_problems(entry)]:
         raise Refused(problem_list(problems))
     return entry
 

@@ -23,7 +23,6 @@ from lictor.connect.discovery.config_entries import (
     ServiceDefaults,
     TerminatingGateway,
 )
-from lictor.connect.discovery.exposure import exposures
 from lictor.connect.discovery.extension_arguments import argument_problems
 from lictor.connect.discovery.gateway_binding import faults
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus, APIGateway, HTTPRoute
@@ -93,7 +92,7 @@ def after_write(entry: Any, before: Any) -> Reading[list[str]]:
         if uses and chain.protocol in support.HTTP2 and (yield from _has_only_envoys(chain)):
             uses = [each for each in uses if each.setting.envoy is not support.YES]
     uses += yield from _behind_gateways(entry)
-    return [*support.warnings(uses), *exposures(entry), *others]
+    return [*support.warnings(uses), *others]
 
 
 def _has_only_envoys(chain: Chain) -> Reading[bool]:

@@ -310,7 +310,7 @@ class Entries:
         return {"Sources": sources, **self.some(JWT=self.jwt())}
 
     def provider(self):
-        good = {"kty": "oct", "k": "YWJj", "alg": "HS256"}
+        good = {"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
         keys = self.pick(*[[good]] * 6, [], [{"kty": "RSA", "n": "a"}], [{}], "a")
         inline = base64.b64encode(json.dumps({"keys": keys}).encode()).decode()
         backoff = self.some(BaseInterval="1s", MaxInterval="5s")
@@ -378,7 +378,7 @@ class Entries:
         return {"Parents": [{"Name": "api"}], "Services": [{"Name": self.service()}]}
 
     def listener_policies(self):
-        proxies = {"Hops": 1} | self.some(CIDRs=["127.0.0.0/8", "::1/128"], Headers=["x-a"])
+        proxies = {"CIDRs": ["127.0.0.0/8", "::1/128"]} | self.some(Hops=1, Headers=["x-a"])
         policy = self.one(Default={"JWT": self.jwt()}, Override={"JWT": self.jwt()})
         return self.some(MaxRequestHeadersKB=9, TrustedProxies=proxies, **policy)
 

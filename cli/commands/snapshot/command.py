@@ -256,6 +256,7 @@ def restore(
             _echo_section(title, report.interruptions)
             _echo_revived(report.revived_tokens)
             if report.revived_tokens:
+                echo("Among them, a management token that this cluster has deleted stays deleted.")
                 echo("Tokens that are newer than the snapshot stop working. Yours may be one.")
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return

@@ -152,7 +152,7 @@ def configure_gateway(agent, ports):
         plain,
         plain | {"Hostname": "default.test", "Default": {"JWT": requires("staff")}},
         plain | {"Hostname": "override.test", "Override": {"JWT": requires("staff", team="a")}},
-        {"Port": ports.hops, "TrustedProxies": {"Hops": 2}},
+        {"Port": ports.hops, "TrustedProxies": {"Hops": 2, "CIDRs": ["0.0.0.0/0", "::/0"]}},
         secure | {"Hostname": "paths.test", "TrustedProxies": trusted},
         secure | {"Hostname": "tokens.test"},
     ]

@@ -163,7 +163,9 @@ async def test_an_entry_is_purged_in_each_datacenter_by_itself(cluster):
 
 
 @with_acls(1)
-async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster):
+async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster, monkeypatch):
+    # as a release that accepted a secret key
+    monkeypatch.setattr("lictor.registry.config_entries.validation.exposure_problems", lambda _: ())
     old, new = certificate(), certificate()
     jwks = b64encode(b'{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}').decode()
     headers = {"Set": {"X-Api-Key": "header-secret", "X-Team": "plain-header"}}
