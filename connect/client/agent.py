@@ -14,6 +14,7 @@ from lictor.client.http.base import encoded
 from lictor.client.http.settings import ConnectionSettings
 from lictor.client.options import USER_AGENT
 from lictor.connect.proxycfg.agent_api import (
+    DEFAULT_POLICY,
     LAST_KNOWN,
     MAX_RESPONSE,
     Agent,
@@ -64,7 +65,14 @@ class ClientAgent:
             raise AgentUnreachable(f"the response is larger than {MAX_RESPONSE} bytes")
         index = response.headers.get(INDEX, "")
         age = age_of(response.headers.get(LAST_KNOWN, ""))
-        return Reply(response.body, index, response.content_hash, response.is_filtered, age=age)
+        return Reply(
+            response.body,
+            index,
+            response.content_hash,
+            response.is_filtered,
+            age=age,
+            default_policy=response.headers.get(DEFAULT_POLICY, ""),
+        )
 
 
 class HTTPAgent(ClientAgent):

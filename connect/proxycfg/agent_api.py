@@ -31,6 +31,7 @@ FORBIDDEN: Final = 403
 NOT_FOUND: Final = 404
 FILTERED: Final = "x-consul-results-filtered-by-acls"
 LAST_KNOWN: Final = "x-lictor-last-known"
+DEFAULT_POLICY: Final = "x-lictor-default-intention-policy"
 KEEP_LAST_KNOWN: Final[Query] = {"last-known": "keep"}
 ALLOW_LAST_KNOWN: Final[Query] = {"last-known": "allow"}
 """Both make the agent keep the result. With the second, it returns that during an outage."""
@@ -82,6 +83,8 @@ class Reply(msgspec.Struct, frozen=True):
     """In the response to a proxy's report, whether a tap is waiting for that proxy."""
     age: float | None = None
     """Seconds, if this is the agent's last known answer and no server has confirmed it."""
+    default_policy: str = ""
+    """Sent with intentions: ``allow`` or ``deny``. An older agent omits it."""
 
     def decode(self, shape: type[T]) -> T:
         """Decode the body as ``shape``.

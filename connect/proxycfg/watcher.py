@@ -58,7 +58,7 @@ from .watches import (
 )
 
 DEFAULT_POLICY_INTERVAL: Final = 60.0
-"""Seconds between polls of the default policy, which changes only when the agent restarts."""
+"""Seconds between polls of an older agent's default policy, which changes when that restarts."""
 JWT_WAIT: Final = 3.0
 """Seconds that a snapshot waits for a new JWT provider's keys, so that no valid token fails."""
 EXPOSED_CHECKS_INTERVAL: Final = 1.0
@@ -99,8 +99,8 @@ class ConfigWatcher:
 
     ``proxy`` is the id of a registration to watch, or a fixed definition. ``publish`` receives
     every snapshot, with increasing versions. ``load_keys`` is for a data plane that does not load
-    the keys of JWT providers itself. Without ``default_allow``, the agent is asked for the default
-    policy. ``built_in`` says whether the data plane is the built-in proxy.
+    the keys of JWT providers itself. ``built_in`` says whether the data plane is the built-in
+    proxy.
 
     ``fail_closed_after`` is the limit of :class:`~.credential_grace.Staleness`. With a rejected
     credential, the proxy fails closed after ``credential_grace`` seconds.
@@ -119,7 +119,6 @@ class ConfigWatcher:
         credential_grace: float = FAIL_CLOSED_AFTER,
         on_status: Callable[[str, AgentFailure | None], None] = lambda _, __: None,
         load_keys: LoadKeys | None = None,
-        default_allow: bool | None = None,
         built_in: bool = True,
     ) -> None:
         self._agent = agent
@@ -136,7 +135,6 @@ class ConfigWatcher:
         self._responses = AgentResponses(
             self._watches, spec=None if isinstance(proxy, str) else proxy
         )
-        self._responses.default_allow = default_allow
         self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
         self._chains: dict[Question, ChainUpdates] = {}
         self._neighbors = Neighbors()
@@ -150,6 +148,8 @@ class ConfigWatcher:
         self._awaits_provider = False
         self._jwt_due: float | None = None
         """While JWT providers or their keys are awaited: until when."""
+        self._polling_default: asyncio.Task[None] | None = None
+        """Runs while the agent sends no default policy with the intentions."""
         self._awaits_probe = False
         self._reconnected = asyncio.Event()
         """Set when the default policy can first be probed, or the agent may have restarted."""
@@ -208,8 +208,6 @@ class ConfigWatcher:
             # the xDS server checks a registered proxy, but not the services that a gateway acts for
             in_gateway = self._data_plane is DataPlane.ENVOY and not isinstance(self._proxy, str)
             watches.group.create_task(self._monitor.follow(rechecks=in_gateway))
-            if self._responses.default_allow is None:
-                watches.group.create_task(self._learn_default())
             while True:
                 watches.begin_pass()
                 # read once, or a deadline could fall between two readings
@@ -281,8 +279,9 @@ class ConfigWatcher:
     def _read_policy(self, question: Question, now: float) -> None:
         """The intentions, and the JWT providers that they name, with their keys."""
         known, watches = self._responses, self._watches
-        if (rules := watches.read_with(question, _rules_and_index)) is not None:
-            known.rules, known.rules_index = rules
+        if (rules := watches.read_with(question, _intentions)) is not None:
+            known.rules, known.rules_index, default_policy = rules
+            self._take_default(default_policy)
         if (since := watches.unconfirmed.get(question)) is not None:
             self._staleness.inherited(since)
         if failure := watches.failing.get(question):
@@ -356,8 +355,18 @@ class ConfigWatcher:
 
     # -- the default policy ------------------------------------------------------------------------
 
+    def _take_default(self, policy: str) -> None:
+        """Use the ``policy`` that came with the intentions, or poll if there was none."""
+        if policy:
+            self._responses.default_allow = policy == "allow"
+            if self._polling_default is not None:
+                self._polling_default.cancel()
+                self._polling_default = None
+        elif self._polling_default is None:
+            self._polling_default = self._watches.group.create_task(self._learn_default())
+
     async def _learn_default(self) -> None:
-        """Poll the default intention policy.
+        """Poll the default intention policy of an older agent, or of Consul.
 
         If the token cannot read the agent's settings, infer it by authorizing an unknown service.
         """
@@ -471,11 +480,13 @@ def _spec(reply: Reply) -> ProxySpec:
     return spec_of(reply.decode(api.AgentService))
 
 
-def _rules_and_index(reply: Reply) -> tuple[tuple[api.IntentionEntry, ...], int]:
+def _intentions(reply: Reply) -> tuple[tuple[api.IntentionEntry, ...], int, str]:
+    """The rules, the index at which they were read, and the default policy."""
     if reply.is_filtered:
         raise IntentionsHidden(f"{phrases.PERMISSION_DENIED}: ACLs hide some of the intentions")
     found = reply.decode(dict[str, tuple[api.IntentionEntry, ...] | None])
-    return tuple(rule for rules in found.values() for rule in rules or ()), int(reply.index or 0)
+    rules = tuple(rule for of_name in found.values() for rule in of_name or ())
+    return rules, int(reply.index or 0), reply.default_policy
 
 
 def _mesh_settings(reply: Reply) -> MeshSettings:

@@ -15,6 +15,7 @@ from lictor.client.http.keep_alive import Connection, ConnectionPool, Response
 from lictor.client.http.messages import OK, Query, request_head, request_target
 from lictor.client.http.settings import DEFAULT_HOST, DEFAULT_PORT
 from lictor.connect.proxycfg.agent_api import (
+    DEFAULT_POLICY,
     FILTERED,
     LAST_KNOWN,
     MAX_RESPONSE,
@@ -83,7 +84,8 @@ class HttpAgent:
         is_filtered = FILTERED in response.headers
         is_tapped = TAPPED_HEADER.lower() in response.headers
         age = age_of(response.headers.get(LAST_KNOWN, ""))
-        return Reply(response.body, index, content_hash, is_filtered, is_tapped, age)
+        default = response.headers.get(DEFAULT_POLICY, "")
+        return Reply(response.body, index, content_hash, is_filtered, is_tapped, age, default)
 
     async def respond(
         self, method: str, path: str, query: Query, *, body: bytes, timeout: float, token: str = ""

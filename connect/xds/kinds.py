@@ -130,7 +130,6 @@ def _sidecar(agent: LocalAgent, client: Client, publish: Publish) -> Source:
             agent.runtime.rng,
             client.node_id,
             received,
-            default_allow=agent.facts.default_allow,
             credential_grace=client.credential_grace,
             built_in=False,
         ),

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from lictor.connect.proxycfg.agent_api import (
+    DEFAULT_POLICY,
     FILTERED,
     LAST_KNOWN,
     AgentRefusal,
@@ -45,8 +46,6 @@ class AgentFacts:
 
     node_name: str
     datacenter: str
-    default_allow: bool
-    """The decision when no intention matches."""
     down_policy: str
     domain: str = "consul"
     """Of its DNS interface."""
@@ -163,7 +162,10 @@ class _Call:
         is_filtered = bool(response.header(FILTERED))
         content_hash = response.header("X-Consul-ContentHash")
         age = age_of(response.header(LAST_KNOWN))
-        return Reply(response.body, index, content_hash, is_filtered, age=age)
+        default = response.header(DEFAULT_POLICY)
+        return Reply(
+            response.body, index, content_hash, is_filtered, age=age, default_policy=default
+        )
 
 
 class SharedCalls:

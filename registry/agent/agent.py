@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Registry
+from lictor.registry.client.servers_default import ServersDefault
 from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import (
@@ -100,6 +101,7 @@ class Agent:
         """``registry`` acts with the agent token; ``tokens`` is ``None`` when ACLs are disabled."""
         self.identity = identity
         self._runtime = runtime
+        self.servers_default = ServersDefault(runtime, None)
         self._registry = registry
         self._clock = runtime.clock
         self.local = LocalState(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 import structlog
@@ -135,6 +135,10 @@ class AgentFacade(Agent):
         self._server = server
         self._own = own
         """The servers, accessed with the agent token."""
+        if not config.server:
+            self.servers_default = cast("RemoteServers", server).servers_default
+            if data_dir is not None:
+                self.servers_default.keep_in(data_dir)
         self._node_id = node_id
         self._cpus = cpus
         self._leave = leave
@@ -534,7 +538,10 @@ class AgentFacade(Agent):
 
     def debug_config(self) -> Mapping[str, Any]:
         """``DebugConfig`` of ``/v1/agent/self``: settings, secrets hidden."""
-        return debug_config(self._config) | {"NodeID": self.identity.node.id}
+        shown = debug_config(self._config) | {"NodeID": self.identity.node.id}
+        if self._config.default_allow and self.servers_default.denies:
+            shown["DefaultIntentionPolicy"] = "deny"  # older proxies take their default from here
+        return shown
 
     async def join(self, address: str, *, wan: bool) -> None:
         """Join a cluster through the member at ``address``.

@@ -67,6 +67,7 @@ from lictor.registry.rpc.protocol import (
     Write,
     plain_call,
 )
+from lictor.registry.rpc.timeouts import within
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import call_at, open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
@@ -78,6 +79,7 @@ from .recent_reads import RecentReads
 from .relayed import LOCAL_ONLY, RelayedServers
 from .server_connection import NO_SERVERS, ServerConnection, retrieve_exception
 from .server_list import ServerList
+from .servers_default import ServersDefault
 from .subscriptions import Subscriptions
 
 MAX_CACHED_LENGTH: Final = 4096
@@ -147,6 +149,7 @@ class RemoteServers(WriteAPI):
         self._reading: dict[tuple[Question, Mode], asyncio.Task[Answer]] = {}
         """Reads about to be sent, shared by all callers that want them."""
         self._status = ServerStatus(0, (), ())
+        self.servers_default = ServersDefault(runtime, self._poll_status)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -428,14 +431,39 @@ class RemoteServers(WriteAPI):
     async def epoch(self) -> tuple[int, int] | None:
         """The log's term and the last restore's index; ``None`` while no leader accepts writes."""
         try:
-            address, outcome = await self._failover.call(Status())
+            address, status = await self._poll_status()
         except RegistryError:
             return None
-        status: ServerStatus = result_of(outcome, ServerStatus)
+        if not status.denies_by_default:
+            await self._recheck_denying_server()
         if not status.leader:
             self._failover.failed(address)
             return None
         return None if status.leader_refuses_writes else (status.last_term, status.restored_at)
+
+    async def _poll_status(self) -> tuple[str, ServerStatus]:
+        """The address and status of some server, whose default intention policy is recorded."""
+        address, outcome = await self._failover.call(Status())
+        return address, self._record_default(address, outcome)
+
+    def _record_default(self, address: str, outcome: Returned) -> ServerStatus:
+        status: ServerStatus = result_of(outcome, ServerStatus)
+        live = rpc_addresses(self._servers)
+        self.servers_default.record(address, denies=status.denies_by_default, live=live)
+        return status
+
+    async def _recheck_denying_server(self) -> None:
+        """Ask a server that has reported a default deny again, since another one allows."""
+        if (address := next(iter(self.servers_default.denying), None)) is None:
+            return
+        try:
+            outcome = await within(
+                self._clock, self._hold, self._callers.call(address, Status()), peer=address
+            )
+        except (OSError, RegistryError):
+            return  # its deny holds until it answers, or gossip finds it failed
+        if isinstance(outcome, Returned):
+            self._record_default(address, outcome)
 
     @property
     def known_leader(self) -> bool:

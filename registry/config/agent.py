@@ -306,7 +306,7 @@ class AgentConfig(Section, frozen=True):
     default_intention_policy: Annotated[
         str,
         Key(
-            "`allow` or `deny` if no intention matches. Set it on every agent.",
+            "`allow` or `deny` if no intention matches. A `deny` of the servers also holds here.",
             default="acl.default_policy; allow without ACLs",
         ),
     ] = ""

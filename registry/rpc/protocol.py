@@ -77,6 +77,8 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Its clock, in seconds since the Unix epoch; 0 from an older release."""
     leader_refuses_writes: bool = False
     """Whether its leader cannot commit. Since format version 14."""
+    denies_by_default: bool = False
+    """Whether its default intention policy is deny; false from an older release."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is

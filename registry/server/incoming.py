@@ -94,6 +94,7 @@ class IncomingRPC:
         datacenters: RemoteDatacenters,
         membership: MembershipView,
         acls_enabled: bool,
+        default_allow: bool,
     ) -> None:
         self._server = server
         self._datacenter = datacenter
@@ -102,6 +103,7 @@ class IncomingRPC:
         self._datacenters = datacenters
         self._membership = membership
         self._acls_enabled = acls_enabled
+        self._default_allow = default_allow
         self.forward = partial(forwarder.forward, local=self._serve_here)
         """Sends a call to the leader, or serves it here if this server is elected meanwhile."""
 
@@ -243,6 +245,7 @@ class IncomingRPC:
             commit_index=node.commit_index,
             wall=self._replica.clock.wall(),
             leader_refuses_writes=node.leader_refuses_writes,
+            denies_by_default=not self._default_allow,
         )
 
     def _refusal(self, call: Call) -> str:

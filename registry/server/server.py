@@ -127,6 +127,7 @@ class Server(WriteAPI):
         acl: ACLEnforcer | None,
         to_primary: WriteForwarder | None,
         self_check: Callable[[], SelfCheck],
+        default_allow: bool,
     ) -> None:
         """``acl`` is ``None`` without ACLs, ``to_primary`` in the primary datacenter."""
         self._replica = replica
@@ -165,6 +166,7 @@ class Server(WriteAPI):
             datacenters=datacenters,
             membership=membership,
             acls_enabled=acl is not None,
+            default_allow=default_allow,
         )
         self._forward = self.rpc.forward
 

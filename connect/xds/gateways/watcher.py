@@ -118,7 +118,6 @@ class GatewayWatcher(WatchSet):
                 self._rng,
                 spec,
                 lambda _: self.changed.set(),
-                default_allow=self.facts.default_allow,
                 credential_grace=self.client.credential_grace,
                 built_in=False,
             )

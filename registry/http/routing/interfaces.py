@@ -98,7 +98,7 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     metrics_server: MetricsProxy | None = None
     """The metrics proxy for the UI's graphs."""
     default_allow: bool = True
-    """The decision when no intention matches."""
+    """This agent's own default intention policy; ``ServerContext.default_allow`` decides."""
     has_intention_policy: bool = False
     """Whether ``default_allow`` is from ``default_intention_policy``, and not from the ACLs."""
     acl_enabled: bool = False

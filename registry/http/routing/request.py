@@ -15,6 +15,7 @@ from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resou
 from lictor.registry.acl.permissions import require
 from lictor.registry.agent.audit_reporter import AuditReporter
 from lictor.registry.agent.cache import Cache
+from lictor.registry.client.servers_default import ServersDefault
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_decode import decode
 from lictor.registry.compat.json_syntax import InvalidJson
@@ -105,6 +106,7 @@ class ServerContext:
     cache: Cache
     last_known: LastKnown
     workers: Workers
+    servers_default: ServersDefault
     cache_headers: CacheHeaders = field(default_factory=CacheHeaders)
     summaries: SizedLRU[Any] = field(
         default_factory=lambda: SizedLRU(MAX_SUMMARY_BYTES, max_age=MAX_LIST_AGE)
@@ -130,6 +132,16 @@ class ServerContext:
     """Called before the metrics are collected for Prometheus."""
     imported_minor: Callable[[], int] = int
     """The minor version of the imported Consul that responses follow; 0 if there is none."""
+
+    async def default_allow(self) -> bool:
+        """The decision if no intention matches: the stricter of this agent's and the servers'.
+
+        Raises:
+            RegistryError: no server has answered since this agent started.
+        """
+        if self.config.default_allow:
+            await self.servers_default.learn()
+        return self.config.default_allow and not self.servers_default.denies
 
 
 class Request(msgspec.Struct, eq=False):

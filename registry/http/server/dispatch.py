@@ -78,7 +78,7 @@ class Dispatcher:
         self._acls = context.acl_cache
         self._workers = context.workers
         self._callers = context.workers.callers
-        self._resolver = RouteResolver(router, config)
+        self._resolver = RouteResolver(router, config, lambda: context.servers_default.denies)
         self._bodies = BodyReader(config, clock)
         self._responder = Responder(context, metrics, self._forward)
         self._encoder = self._responder.encoder
@@ -97,7 +97,10 @@ class Dispatcher:
 
     def use_router(self, router: Router) -> None:
         """Route later requests with ``router``, and drop the responses of the former routes."""
-        self._resolver = RouteResolver(router, self._context.config)
+        context = self._context
+        self._resolver = RouteResolver(
+            router, context.config, lambda: context.servers_default.denies
+        )
         self._cache.trim(0)
 
     def begin(self, sent: Message) -> Work:

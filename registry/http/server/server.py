@@ -19,6 +19,7 @@ from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.last_known import LastKnown
 from lictor.registry.backend.interface import Backend
+from lictor.registry.client.servers_default import ServersDefault
 from lictor.registry.http.api.compatibility import adapted, adapted_to
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs.openapi import document
@@ -119,6 +120,8 @@ class HTTPServer:
             else LastKnown(server, runtime, datacenter=config.datacenter, acls=acl_cache)
         )
         self._audit = AuditReporter(server, runtime.clock, tokens)
+        servers_default = agent.servers_default if agent else ServersDefault(runtime, None)
+        servers_default.listeners[lambda: self.response_cache.trim(0)] = None
         context = ServerContext(
             config=config,
             runtime=runtime,
@@ -133,6 +136,7 @@ class HTTPServer:
             cache=self.cache,
             last_known=last_known,
             workers=self.workers,
+            servers_default=servers_default,
             tokens=tokens,
             acl_cache=acl_cache,
             audit=self._audit,

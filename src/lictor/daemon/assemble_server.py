@@ -193,6 +193,7 @@ def assemble_server(
         snapshots=snapshots,
         datacenters=datacenters,
         membership=membership,
+        default_allow=config.default_allow,
         acl=None if settings is None else ACLEnforcer(settings, replica, remote_tokens),
         self_check=lambda: replace(
             port.self_check(),

@@ -161,7 +161,6 @@ class GRPCPorts:
         facts = AgentFacts(
             node_name=config.node_name,
             datacenter=config.datacenter,
-            default_allow=settings.default_allow,
             down_policy=settings.down_policy,
             domain=config.domain,
         )

@@ -262,7 +262,7 @@ async def envoy_feed(cluster, *, reconnects):
     """The feed of the sidecar of ``web``, 30 seconds after its Envoy has connected."""
     http, host = cluster.agents["c"]._http, cluster.agents["c"].host
     agent = LocalAgent(
-        AgentFacts(node_name="c", datacenter="dc1", default_allow=True, down_policy="extend-cache"),
+        AgentFacts(node_name="c", datacenter="dc1", down_policy="extend-cache"),
         http.context.runtime,
         calls=http.local_calls,
         local=host.local,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, TypedDict, TypeVar
 
 import structlog
@@ -14,7 +15,7 @@ from lictor.registry.agent.mesh.sidecar import with_sidecar
 from lictor.registry.agent.responses import AgentMember, AgentService, LocalHealth
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.url import id_warning, quoted
-from lictor.registry.errors import Refused
+from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.filter import CHECK_FIELDS, SERVICE_SELECTORS
 from lictor.registry.http.api.catalog.coordinate import shown_coordinate
 from lictor.registry.http.api.filters import (
@@ -38,6 +39,7 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING, HealthCheck
+from lictor.registry.rpc.timeouts import within
 
 from . import acl as agent_acl
 from .bodies import AgentTokenBody, CheckUpdate
@@ -53,6 +55,9 @@ SEVERITY: Final = (PASSING, WARNING, CRITICAL, "maintenance")
 NO_DATE: Final = "0001-01-01T00:00:00Z"
 DONE: Final[Reply[Empty]] = Reply()
 """An empty 200."""
+
+SERVER_WAIT: Final = 0.5
+"""Seconds that ``/v1/agent/self`` waits for the first status of a server."""
 
 route = RouteTable(
     "agent",
@@ -72,10 +77,13 @@ route = RouteTable(
 
 
 @route("GET", "/v1/agent/self", acl="agent:read", namespaced=False)
-def read_self(request: Request) -> Reply[AgentSelf]:
+async def read_self(request: Request) -> Reply[AgentSelf]:
     """Read this agent's identity, configuration and statistics."""
     agent_acl.require_agent(request, "read")
-    config = request.config
+    config, context = request.config, request.context
+    if not config.server:  # an older proxy takes the servers' default policy from this response
+        with suppress(RegistryError):  # it asks again when its intentions are confirmed
+            await within(context.runtime.clock, SERVER_WAIT, context.default_allow())
     own = next(iter(request.agent.members() or ()), None)
     return Reply.of(
         AgentSelf(

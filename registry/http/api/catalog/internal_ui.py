@@ -254,9 +254,10 @@ def list_gateway_intentions(request: Request) -> Ask[list[Intention]]:
     reads=BLOCKING,
     since="1.9",
 )
-def read_topology(request: Request) -> Ask[ServiceTopology]:
+async def read_topology(request: Request) -> Ask[ServiceTopology]:
     """Read a service's upstreams and downstreams, with the intention decision for each."""
     name, config = request.required("the path must end in a service name"), request.config
+    default_allow = await request.context.default_allow()
 
     def line(found: Neighbour) -> NeighbourSummary:
         return NeighbourSummary(
@@ -265,7 +266,7 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
             transparent_proxy=found.transparent,
             source=found.source,
             intention=IntentionSummary(
-                default_allow=config.default_allow,
+                default_allow=default_allow,
                 allowed=found.allowed,
                 has_permissions=found.has_permissions,
                 has_exact=found.has_exact,
@@ -284,7 +285,7 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
             }
         )
 
-    return Ask(ReadTopology(name, config.datacenter, config.default_allow), present)
+    return Ask(ReadTopology(name, config.datacenter, default_allow), present)
 
 
 @route(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final, TypedDict, cast
 
 import msgspec
@@ -220,6 +221,8 @@ async def match_intentions(request: Request) -> Reply[dict[str, list[Intention] 
     """List the intentions that match each named service, in evaluation order.
 
     For a single destination, ``?index`` makes it a blocking query; Consul returns no index here.
+    The header ``X-Lictor-Default-Intention-Policy`` then has the default policy, ``allow`` or
+    ``deny``, and a change of that also ends the wait.
     """
     if len(request.query.all("by")) != 1:
         raise StatusError(500, "give ?by once: source or destination")
@@ -269,7 +272,7 @@ async def check_intention(request: Request) -> Reply[IntentionCheck]:
         intentions_from(answer.value, pair.source, for_decision=True),
         source=pair.source,
         destination=pair.destination,
-        default_allow=request.config.default_allow,
+        default_allow=await request.context.default_allow(),
         index=answer.index,
         source_ns=pair.source_ns,
         destination_ns=pair.destination_ns,
@@ -417,15 +420,20 @@ async def _watched(
 ) -> Reply[dict[str, list[Intention] | None]]:
     """A blocking query for the intentions that match one destination."""
     check_datacenter(request.query, request.config.datacenter)
-    read = request.read_options
-    answer = await request.server.read(
-        at(request, MatchIntentions(name, namespace)),
-        mode=read.mode,
-        index=read.index,
-        wait=read.wait,
+    read, context = request.read_options, request.context
+    reading = partial(
+        request.server.read, at(request, MatchIntentions(name, namespace)), mode=read.mode
     )
+    answer = None
+    if read.index:
+        blocking = reading(index=read.index, wait=read.wait)
+        answer = await context.servers_default.unless_changed(blocking)
+    answer = answer or await reading()
     found = await matching_intentions(request, answer, namespace, name)
-    headers = {"X-Consul-Index": str(max(answer.index, 1))}
+    headers = {
+        "X-Consul-Index": str(max(answer.index, 1)),
+        "X-Lictor-Default-Intention-Policy": "allow" if await context.default_allow() else "deny",
+    }
     return Reply.of({text: found or None}, headers=headers)
 
 

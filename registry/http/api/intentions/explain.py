@@ -95,7 +95,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     http_request, ambiguous, rejected = await _http_request(request)
     applying = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)]
-    default_allow = request.config.default_allow
+    default_allow = await request.context.default_allow()
     access = rules.access_of(applying, found, default_allow=default_allow)
     tokens, unloaded = await _tokens(request, found, access, http_request)
     inspection = permissions.Inspection.of(access.permissions)

@@ -84,7 +84,7 @@ async def plan_intentions(request: Request) -> Reply[Plan]:
     drafted = await request.offload(_drafted, request)
     for entry in drafted.values():
         request.require("intentions", entry.name, "read")
-    usage, default = await read_usage(request), request.config.default_allow
+    usage, default = await read_usage(request), await request.context.default_allow()
     plan = await request.offload(
         _plan, usage, current, drafted, request.authorizer, index=answer.index, default=default
     )

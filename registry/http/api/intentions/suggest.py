@@ -76,7 +76,7 @@ async def suggest_intentions(request: Request) -> Reply[Suggestion]:
         await read_usage(request),
         current.value,
         request.authorizer,
-        default_allow=request.config.default_allow,
+        default_allow=await request.context.default_allow(),
         force="force" in request.query,
     )
     return Reply.of(found)

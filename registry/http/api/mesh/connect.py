@@ -234,7 +234,7 @@ async def authorize(request: Request) -> Reply[Authorization]:
         intentions_from(answer.value, identity.service, for_decision=True),
         source=identity.service,
         destination=body.target,
-        default_allow=request.config.default_allow,
+        default_allow=await request.context.default_allow(),
         index=answer.index,
         source_ns=identity.namespace,
     )
@@ -269,7 +269,8 @@ def _reason(request: Request, verdict: rules.Verdict) -> str:
     if not isinstance(rule, Intention):
         if verdict.jwt_refusal:
             return verdict.reason
-        if request.config.has_intention_policy:
+        is_overruled = request.config.default_allow and not verdict.allowed  # by the servers
+        if request.config.has_intention_policy or is_overruled:
             return "Default intention policy"
         if not request.config.acl_enabled:
             return phrases.ALLOWED_WITHOUT_ACLS

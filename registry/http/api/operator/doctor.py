@@ -180,7 +180,7 @@ async def _read_facts(
         instances=instances,
         entries=entries,
         roots=roots if config.connect else Unknown("the service mesh is not enabled"),
-        default_allow=config.default_allow,
+        default_allow=await context.default_allow(),
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
         postdated_leaves={} if context.is_remote else _postdated_leaves(context, authorizer),
     )

@@ -124,6 +124,7 @@ def request_with(query, headers, tokens=None):
         cache=Cache(server, runtime),
         last_known=None,
         workers=None,
+        servers_default=None,
         tokens=tokens,
     )
     lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": "a", **headers}.items())
