@@ -7,10 +7,10 @@ from functools import reduce
 from typing import Any, Final
 
 from lictor.registry.compat import durations
+from lictor.registry.model.redaction import HIDDEN, shown_entry, without_secrets
 
 from . import debug_groups
 from .agent import AgentConfig, Listen
-from .hidden import HIDDEN, shown_entry, without_secrets
 
 Reading = Callable[[AgentConfig], Any]
 

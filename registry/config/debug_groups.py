@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lictor.registry.compat import durations
+from lictor.registry.model.redaction import HIDDEN, shown_url, shown_webhook
 
 from .agent import AgentConfig
-from .hidden import HIDDEN, shown_url, shown_webhook
 
 _UNLIMITED: Final = 1.7976931348623157e308
 """Go's largest float, which means an unlimited rate."""

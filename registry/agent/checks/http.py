@@ -10,9 +10,9 @@ from typing import Final, Protocol
 import msgspec
 
 from lictor import phrases
-from lictor.registry.config.hidden import shown_url
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
+from lictor.registry.model.redaction import shown_url
 
 from .dial import failed, timeout_of
 from .result import CheckResult, ProbeFailed

@@ -9,7 +9,7 @@ from typing import Final
 import aiohttp
 
 from lictor.registry.compat.error_text import dial_failed, with_default_host
-from lictor.registry.config.hidden import shown_url
+from lictor.registry.model.redaction import shown_url
 from lictor.runtime.http_client import RequestFailed, open_response
 from lictor.runtime.tls_context import HTTP1
 

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.templated_policies import services_of
-from lictor.registry.config.hidden import shown_url
 from lictor.registry.errors import NoToken, ReadElsewhere
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.acl import (
@@ -40,6 +39,7 @@ from lictor.registry.model.questions.acl import (
     ReadToken,
     ResolveToken,
 )
+from lictor.registry.model.redaction import shown_url
 from lictor.registry.queries.acl_filter import HIDDEN, Caller, public, requires
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.token_lookup import (

@@ -35,7 +35,7 @@ from lictor.process.json_output import to_json
 from lictor.registry.agent.checks.result import Tail
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
-from lictor.registry.config.hidden import shown_webhook, without_secrets
+from lictor.registry.model.redaction import shown_webhook, without_secrets
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import Supervision

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from lictor.registry.config.debug import debug_config
-from lictor.registry.config.hidden import shown_url, shown_webhook
+from lictor.registry.model.redaction import shown_url, shown_webhook
 
 from ..config_builders import config
 

@@ -7,6 +7,9 @@ REASONS = {
     "A skipped configuration file could leave the ACLs off.": [
         r" validate agent.hcl acl.conf => .status is 1 ",
     ],
+    "A token that only reads a key got the values that the key no longer has.": [
+        r" mixed: GET /v1/lictor/history/kv/a/x => .status is 403 ",
+    ],
     "Another name of proxy-defaults destroyed the global entry.": [
         r'PUT /v1/config {"Kind": "proxy-defaults", "Name": "web".* => .status is 500 ',
         r"DELETE /v1/config/proxy-defaults/web => .status is 500 ",

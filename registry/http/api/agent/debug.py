@@ -12,13 +12,13 @@ from typing import Final, get_args
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.url import BadNumber, parse_uint
-from lictor.registry.config.debug_groups import HIDDEN
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.api.lists import texts
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import TEXT, Reply, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.redaction import HIDDEN
 from lictor.registry.rpc.protocol import Call
 
 PROFILE_SECONDS: Final = 30
