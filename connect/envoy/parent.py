@@ -168,12 +168,10 @@ class Envoy:
             with open(self._address_file) as file:  # noqa: PTH123 - pathlib is large
                 file.seek(0)
                 self._address = file.read().strip()
-        host, _, port = self._address.rpartition(":")
-        if not port:
+        if not self._address:
             raise ConnectionRefusedError("it has not started")
-        host = {"0.0.0.0": "127.0.0.1", "[::]": "::1"}.get(host, host.strip("[]"))  # noqa: S104
-        head = f"{method} {target} HTTP/1.1\r\nHost: {self._address}\r\nX-Lictor-Parent: 1\r\n"
-        with socket.create_connection((host, int(port)), ADMIN_TIMEOUT) as connection:
+        head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nX-Lictor-Parent: 1\r\n"
+        with _connect(self._address) as connection:
             connection.sendall(f"{head}Content-Length: 0\r\n\r\n".encode())
             try:
                 with connection.makefile("rb") as response:
@@ -194,6 +192,22 @@ class Envoy:
         self.admin("POST", "/drain_listeners" if gateway else "/drain_listeners?inboundonly")
         self.admin("POST", "/healthcheck/fail")  # each response then ends its connection
         return True
+
+
+def _connect(address: str) -> socket.socket:
+    """Connect to the admin API at a socket's path, or at ``host:port``. Raises OSError."""
+    if not address.startswith("/"):
+        host, _, port = address.rpartition(":")
+        host = {"0.0.0.0": "127.0.0.1", "[::]": "::1"}.get(host, host.strip("[]"))  # noqa: S104
+        return socket.create_connection((host, int(port or 0)), ADMIN_TIMEOUT)
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.settimeout(ADMIN_TIMEOUT)
+        connection.connect(address)
+    except OSError:
+        connection.close()
+        raise
+    return connection
 
 
 def _become(

@@ -68,6 +68,8 @@ class Address(Part, frozen=True):
     """The octal permissions of a listener's socket file; empty leaves them to the umask."""
     dual_stack: bool = False
     """Whether a listener on ``0.0.0.0`` also accepts IPv6, where the host has it."""
+    source: str = ""
+    """The local IP address from which to dial it; empty leaves the choice to the kernel."""
 
     @override
     def __str__(self) -> str:

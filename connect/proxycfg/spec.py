@@ -6,7 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from lictor.connect import records
+from lictor.connect.discovery.hosts import is_ip
 
 from . import agent_responses as api
 from .agent_api import AgentFailure
@@ -17,6 +20,8 @@ from .snapshot import Address, Locality, OwnContainer
 LOOPBACK: Final = "127.0.0.1"
 ANY_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - the default of Consul's proxies: others dial it
 QUERY: Final = "prepared_query"
+SOURCE_ADDRESS: Final = "lictor_source_address"
+"""A key of ``Config``, which ``lictor run`` sets: the address from which to dial the program."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +58,7 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
     """The proxy that ``registration`` defines.
 
     Raises:
-        AgentFailure: it is not a connect-proxy, or its neighbors are invalid.
+        AgentFailure: it is not a connect-proxy, or its neighbors or its source are invalid.
     """
     proxy = registration.proxy
     if proxy is None or registration.kind != "connect-proxy":
@@ -68,6 +73,10 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
     elif ":" in app.host and not app.port:  # Consul's legacy form: host:port
         host, _, port = app.host.rpartition(":")
         app = Address(host=host.strip("[]"), port=int(port) if port.isdecimal() else 0)
+    if (source := text(config, SOURCE_ADDRESS, "")) and not app.path:
+        if not is_ip(source):
+            raise AgentFailure(f"{SOURCE_ADDRESS} must be an IP address, not {source!r}")
+        app = replace(app, source=source)
     public = Address(
         host=text(config, "bind_address", ANY_ADDRESS),
         port=int(number(config, "bind_port", registration.port)),

@@ -331,7 +331,9 @@ def _token_filters(path: str) -> list[JSON]:
 
 def _admin_clusters(options: Options) -> Iterator[JSON]:
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(options.admin.host, options.admin.host)  # noqa: S104
-    yield static_cluster(ADMIN_CLUSTER, Address(host=host, port=options.admin.port))
+    yield static_cluster(
+        ADMIN_CLUSTER, Address(host=host, port=options.admin.port, path=options.admin.path)
+    )
     if options.prometheus_backend_port:
         backend = Address(host="127.0.0.1", port=options.prometheus_backend_port)
         yield static_cluster(PROMETHEUS_CLUSTER, backend)

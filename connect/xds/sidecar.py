@@ -11,6 +11,7 @@ from lictor.connect.proxycfg.settings import text
 from lictor.connect.proxycfg.snapshot import (
     OUTBOUND_PORT,
     TRANSPARENT,
+    Address,
     Snapshot,
     containers_by_host,
 )
@@ -57,7 +58,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     public = snapshot.public
     yield from inbound.parts(context, snapshot, added.inbound)
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
-    app = (public and public.app.host) or LOOPBACK
+    app = public.app if public and public.app.host else Address(host=LOOPBACK, port=0)
     paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
     untraced = replace(context, tracing=None, has_sampler=False) if context.has_sampler else context
     exposed = (untraced, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)

@@ -137,10 +137,20 @@ def _warn_if_untested(version: str) -> None:
         echo(f"==> Envoy {version} was not tested with Lictor; supported: {supported}", err=True)
 
 
-def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options:
-    admin = bind_address("-admin-bind", values["admin_bind"])
+def _admin_address(text: str) -> Address:
+    if text.startswith("unix:"):
+        path = text.removeprefix("unix:").removeprefix("//")
+        if not path.startswith("/"):
+            raise BadSetting(f"-admin-bind needs an absolute path after unix://, not {path!r}")
+        return Address(host="", port=0, path=path, mode="600")
+    admin = bind_address("-admin-bind", text)
     if admin.host != "localhost" and not ip_address(admin.host).is_loopback:
         echo(f"==> Warning: any host that reaches -admin-bind {admin} controls Envoy", err=True)
+    return admin
+
+
+def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options:
+    admin = _admin_address(values["admin_bind"])
     wait_for_registration(agent, values)
     grpc = grpc_address(agent, values)
     proxy_id = registered_proxy_id(agent, values)
@@ -390,7 +400,12 @@ envoy: Final = Command(
             default="",
         ),
         Flag("-ignore-envoy-compatibility", BOOL, "Do not warn about an untested Envoy version."),
-        Flag("-admin-bind", TEXT, "The address of Envoy's admin API.", default="localhost:19000"),
+        Flag(
+            "-admin-bind",
+            TEXT,
+            "The address of Envoy's admin API, as host:port or unix:///PATH.",
+            default="localhost:19000",
+        ),
         Flag("-admin-access-log-path", TEXT, "The admin API's access log.", default="/dev/null"),
         Flag("-drain-timeout", DURATION, "The time to drain connections at exit.", default=10.0),
         Flag(

@@ -105,6 +105,9 @@ class Application:
     ) -> Attempt:
         host, port, path = key
         address = Address(host=host, port=port, path=path)
+        public = self._state.public
+        if public is not None and (public.app.host, public.app.port, public.app.path) == key:
+            address = public.app  # with the source address that applies now
         source = "" if ":" in host or host.startswith("127.") else source  # it has moved there
         return PlainDialer(self._state.io, address, ready, failed, source)
 

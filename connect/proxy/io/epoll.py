@@ -253,7 +253,7 @@ class EpollIO:
         if not 0 <= address.port <= MAX_PORT:  # a registration may have any number
             raise OSError(errno.EADDRNOTAVAIL, f"invalid port {address.port}")
         return sockets.connect(
-            (self._names.address_of(address.host, self.now), address.port), source
+            (self._names.address_of(address.host, self.now), address.port), source or address.source
         )
 
     def peer(self, one: Socket) -> Address:

@@ -84,6 +84,6 @@ class ExposedPaths:
 
 
 def _target(path: ExposePath, public: Public | None) -> Address:
-    if public is not None and not path.local_path_port:
+    if public is not None and path.local_path_port in {0, public.app.port}:
         return public.app
     return Address(host=(public and public.app.host) or LOOPBACK, port=path.local_path_port)

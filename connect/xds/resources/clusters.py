@@ -143,7 +143,13 @@ def static_cluster(
         **(KEEPALIVE if "socket_address" in where else {}),
         **(_dns() if by_dns else {"type": "STATIC"}),
         **protocol_options(protocol),
+        **_bound_to(endpoint.source),
     }
+
+
+def _bound_to(source: str) -> JSON:
+    bound = {"source_address": {"address": source, "port_value": 0}}
+    return {"upstream_bind_config": bound} if source else {}
 
 
 def _dns() -> JSON:

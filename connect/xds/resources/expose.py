@@ -22,11 +22,11 @@ def exposed_paths(
     context: Context,
     paths: tuple[ExposePath, ...],
     bind: str,
-    app: str,
+    app: Address,
     agent_address: str,
     providers: tuple[JWTProvider, ...],
 ) -> Built:
-    """Listeners on the host ``bind`` for paths of the host ``app``.
+    """Listeners on the host ``bind`` for paths of the host of ``app``.
 
     Only loopback and ``agent_address`` may request the path of a health check.
     """
@@ -37,7 +37,8 @@ def exposed_paths(
         for each in shared:
             protocol = each.protocol.lower() or "http"
             cluster = f"exposed_cluster_{each.local_path_port}_{protocol}"
-            target = Address(host=app, port=each.local_path_port)
+            source = app.source if each.local_path_port == app.port else ""
+            target = Address(host=app.host, port=each.local_path_port, source=source)
             yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
             action = {"cluster": cluster} | timeouts
             routes.append({"match": {"path": each.matched}, "route": action})
