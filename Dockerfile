@@ -21,7 +21,7 @@ RUN groupadd --non-unique --gid 999 lictor \
 # Only firewall rules need these, and the error names what is missing. So a base without Debian's mirrors still builds.
 RUN dpkg --status libnftables1 iptables >/dev/null 2>&1 \
     || { apt-get update && apt-get install --yes --no-install-recommends libnftables1 iptables && rm -rf /var/lib/apt/lists/*; } \
-    || echo "Warning: -close-port and lictor.mesh need libnftables, and redirect-traffic needs iptables." >&2
+    || echo "Warning: closed ports and lictor.mesh need libnftables, and redirect-traffic needs iptables." >&2
 
 WORKDIR /usr/src/lictor
 # The libraries come first, so that an edit of the source reuses their layer. setuptools is among them because pip's

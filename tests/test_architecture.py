@@ -37,6 +37,7 @@ RUNTIMES = {
     "src/lictor/client/http/loop_pool.py",
     "src/lictor/client/tasks.py",
     "src/lictor/client/threads.py",
+    "src/lictor/runtime/linux/addresses.py",
     "src/lictor/runtime/linux/network_namespace.py",
     "src/lictor/runtime/linux/udp_batch.py",
     "src/lictor/runtime/offload.py",
@@ -91,7 +92,6 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/supervision/control.py": SOCKETS,
     "src/lictor/process/systemd.py": SOCKETS,
     "src/lictor/run/systemd.py": SOCKETS,
-    "src/lictor/run/sidecars/envoy_probes.py": SOCKETS,
     "src/lictor/run/firewall/lasting_tables.py": {"time.sleep"},
     # a container's sockets, which are opened as root before there is a runtime
     "connect/firewall/netlink.py": SOCKETS,
@@ -103,6 +103,7 @@ ALLOWED_CALLS = {
     # the machine's own addresses
     "src/lictor/daemon/host_env.py": ROUTES,
     "src/lictor/daemon/hosts/defaults.py": ROUTES,
+    "src/lictor/run/inbound/sources.py": SOCKETS,
     "src/lictor/run/sockets.py": ROUTES,
     # a yield to the event loop, and a thread of the blocking client
     "src/lictor/daemon/heap_profile.py": {"asyncio.sleep"},

@@ -9,13 +9,15 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
 from .kernel import NETLINK_NETFILTER
 
 ACKNOWLEDGED, DUMP, _REPLACE = 0x5, 0x301, 0x500
-_ERROR, _DONE, _NEW_ROUTE, _CONFIGURE_LOG = 2, 3, 24, 0x401
+_ERROR, _DONE, _NEW_ROUTE, _DELETE_ROUTE, _CONFIGURE_LOG = 2, 3, 24, 25, 0x401
+_MAIN_TABLE, _LOCAL_TABLE = 254, 255
 _HEADER: Final = struct.Struct("=IHH8x")
 _PAYLOAD: Final = 9
 
@@ -56,15 +58,33 @@ def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[in
 
 def route_locally(address: str) -> None:
     """Add a route that delivers packets for ``address`` locally, though no interface has it."""
+    body = _local_route(address, _MAIN_TABLE)
+    ask(socket.NETLINK_ROUTE, _NEW_ROUTE, ACKNOWLEDGED | _REPLACE, body)
+
+
+def allow_source(address: str, metric: int) -> None:
+    """Let any socket bind to the IPv4 ``address``, though no interface has it.
+
+    Each ``metric`` has a route of its own, so several holders need not know of each other.
+    """
+    body = _local_route(address, _LOCAL_TABLE) + attribute(6, struct.pack("=I", metric))
+    ask(socket.NETLINK_ROUTE, _NEW_ROUTE, ACKNOWLEDGED | _REPLACE, body)
+
+
+def disallow_source(address: str, metric: int) -> None:
+    """Remove the route of :func:`allow_source`, if it exists."""
+    body = _local_route(address, _LOCAL_TABLE) + attribute(6, struct.pack("=I", metric))
+    with suppress(ProcessLookupError):  # the kernel's error for a missing route
+        ask(socket.NETLINK_ROUTE, _DELETE_ROUTE, ACKNOWLEDGED, body)
+
+
+def _local_route(address: str, table: int) -> bytes:
     packed = ip_address(address).packed
     family = socket.AF_INET if len(packed) == 4 else socket.AF_INET6
-    main_table, static, host_scope, local = 254, 4, 254, 2
-    route = bytes(
-        [family, 8 * len(packed), 0, 0, main_table, static, host_scope, local, 0, 0, 0, 0]
-    )
+    static, host_scope, local = 4, 254, 2
+    route = bytes([family, 8 * len(packed), 0, 0, table, static, host_scope, local, 0, 0, 0, 0])
     loopback = struct.pack("=I", socket.if_nametoindex("lo"))
-    body = route + attribute(1, packed) + attribute(4, loopback)
-    ask(socket.NETLINK_ROUTE, _NEW_ROUTE, ACKNOWLEDGED | _REPLACE, body)
+    return route + attribute(1, packed) + attribute(4, loopback)
 
 
 def packet_log(group: int) -> socket.socket:

@@ -12,8 +12,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Final
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from typing import Final, TypeAlias
 
 from .sources import FIXED_SOURCES, stand_in_prefixes
 
@@ -34,6 +34,9 @@ MESH_DSCP: Final = 0x17
 """Marks a call from one container's sidecar to another. Source: RFC 2474, a value for local use."""
 UDP_LOG_GROUP: Final = 86
 """The group of the kernel's packet log to which a container's dropped UDP goes."""
+
+OwnAddresses: TypeAlias = Sequence[str] | None
+"""The host's addresses, for a kernel without ``fib``; ``None`` lets the kernel look them up."""
 
 _SYN: Final = "tcp flags & (syn|ack) == syn"
 _TRANSFER: Final = "tcp flags & (syn|rst) == 0 accept"
@@ -113,6 +116,8 @@ class PortUse:
 
     port: int
     is_closed: bool
+    is_required: bool = False
+    """Whether ``-close-port`` asks for the closed port, which is otherwise only the default."""
     has_program: bool
     """Whether the run starts the program, which then ends with it."""
     service: str
@@ -131,6 +136,14 @@ class PortUse:
         return f"lictor-closed-{self.port}" + ("" if self.has_program else f"-{self.claimant}")
 
 
+def needs_lasting_table(hosts: Sequence[str], *, is_required: bool) -> bool:
+    """Whether a program that listens at ``hosts`` must stay closed while ``lictor run`` is down.
+
+    By default, a run leaves nothing behind for a program that no other host can reach.
+    """
+    return is_required or not hosts or not all(ip_address(each).is_loopback for each in hosts)
+
+
 def owned_name(port: int, pid: int) -> str:
     """The owned table's name. ``pid`` keeps a saved ruleset from colliding with a later run."""
     return f"lictor-port-{port}-{pid}"
@@ -139,6 +152,17 @@ def owned_name(port: int, pid: int) -> str:
 def owned_ports(listing: str) -> set[int]:
     """The ports that a run holds now. ``listing`` is the output of ``list tables``."""
     return set(map(int, re.findall(r"^table inet lictor-port-(\d+)-", listing, re.MULTILINE)))
+
+
+def owned_tables(listing: str, port: int) -> list[str]:
+    """The names of the owned tables in ``listing`` that hold ``port``."""
+    return re.findall(rf"^table inet (lictor-port-{port}-\d+)$", listing, re.MULTILINE)
+
+
+def admitted_user(table: str) -> int | None:
+    """The ``user`` of an owned table. ``table`` is the output of ``list table``."""
+    found = re.search(r"skuid != (\d+)", table)
+    return int(found[1]) if found else None
 
 
 def lasting_tables(listing: str) -> list[tuple[str, int, str]]:
@@ -164,16 +188,20 @@ def obsolete_tables(listing: str, use: PortUse, is_listening: Callable[[int], bo
     return [it[0] for it in lasting_tables(listing) if it[1] not in held and is_obsolete(*it)]
 
 
-def owned_table(name: str, port: int, *, user: int) -> str:
-    """A table that lets only the local ``user`` reach ``port``. It belongs to its socket."""
-    local = (f"meta skuid != {user} reject with tcp reset", f"meta priority set {PASSED}")
-    return "\n".join([f"table inet {name} {{", "flags owner", *_port_chains(port, local, 0), "}"])
+def owned_table(name: str, port: int, addresses: OwnAddresses, *, user: int | None) -> str:
+    """A table that lets only the local ``user`` reach ``port``; for ``None``, all local users.
+
+    The table belongs to its socket.
+    """
+    others = [] if user is None else [f"meta skuid != {user} reject with tcp reset"]
+    chains = _port_chains(port, addresses, [*others, f"meta priority set {PASSED}"], 0)
+    return "\n".join([f"table inet {name} {{", "flags owner", *chains, "}"])
 
 
-def lasting_table(name: str, port: int) -> str:
+def lasting_table(name: str, port: int, addresses: OwnAddresses) -> str:
     """A table that closes ``port`` to all, except for what an owned table has just let through."""
-    local = (f"meta priority != {PASSED} reject with tcp reset",)
-    return "\n".join([deletion(name), f"table inet {name} {{", *_port_chains(port, local, 1), "}"])
+    chains = _port_chains(port, addresses, [f"meta priority != {PASSED} reject with tcp reset"], 1)
+    return "\n".join([deletion(name), f"table inet {name} {{", *chains, "}"])
 
 
 def private_upstreams(name: str, upstreams: Sequence[tuple[str, int]], *, user: int) -> str:
@@ -192,16 +220,20 @@ def deletion(name: str) -> str:
     return f"add table inet {name}\ndelete table inet {name}"
 
 
-def _port_chains(port: int, local: Sequence[str], delay: int) -> list[str]:
+def _port_chains(port: int, addresses: OwnAddresses, local: Sequence[str], delay: int) -> list[str]:
     """Refuse other hosts, and apply the rules ``local`` to this one, in both IP versions.
 
     The chains keep no state, so they also end earlier connections. Packets are checked before and
     after NAT, which can lead them away from a closed port, as Docker does, or to one. ``delay``
     puts the chains after those of another table.
     """
-    new, refuse = "tcp flags & (syn|ack) == syn fib daddr type local", "reject with tcp reset"
+    refuse = "reject with tcp reset"
+    if addresses is None:
+        to_this_host = ["fib daddr type local"]
+    else:
+        to_this_host = [f"{_family(each)} daddr {each}" for each in addresses]
     chains = (
-        ("prerouting", "mangle", "iif != lo", [f"{new} {refuse}"]),
+        ("prerouting", "mangle", "iif != lo", [f"{_SYN} {each} {refuse}" for each in to_this_host]),
         ("input", "filter", "iif != lo", [refuse]),
         ("output", "mangle", "oif lo", local),
         ("output", "filter", "oif lo", local),

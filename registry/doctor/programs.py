@@ -11,6 +11,7 @@ from lictor.connect.records import (
     DOCKER_MESH_SERVICE,
     KEYS_REFUSED_NOTE,
     LOOPBACK_NOTE,
+    OLD_UNIT_NOTE,
     OPEN_NOTE,
     POD_MESH_SERVICE,
     READY_CHECK,
@@ -31,13 +32,20 @@ MAX_NOTES: Final = 256
 
 def open_instances(facts: Facts) -> Iterator[Finding]:
     """No program is seen to be open around the mesh."""
+    under_old_units = dict(_noted(facts, OLD_UNIT_NOTE))
     for service, places in _noted(facts, OPEN_NOTE):
-        yield warning(
-            service,
-            f"it listens at {places}, where callers need no certificate or intention",
-            "Unless the port is meant to be public, add -close-port to its `lictor run`, or let "
-            "the program listen only on loopback.",
+        fix = (
+            "Let the program listen only on loopback, or let its `lictor run` close the port; the "
+            "log of `lictor run` says why it has not. If the port is meant to be open, add -public."
         )
+        if service in under_old_units:
+            fix = (
+                f"The unit {under_old_units[service]} is of an older release, and cannot close the "
+                "port. Run `lictor install` there, and restart the unit. If the port is meant to "
+                "be open, first add -public to its OPTIONS."
+            )
+        cause = f"it listens at {places}, where callers need no certificate or intention"
+        yield warning(service, cause, fix)
     yield from _open_behind_sidecars(facts)
 
 
@@ -66,7 +74,7 @@ def _open_behind_sidecars(facts: Facts) -> Iterator[Finding]:
             f"it listens at {first_names(list(places[service]))}, where callers need no "
             "certificate or intention, unless your own firewall keeps them out",
             "Unless the port is meant to be public, let the program listen only on loopback. If it "
-            "cannot, replace its registration and its sidecar with `lictor run -close-port`: see "
+            "cannot, replace its registration and its sidecar with `lictor run`: see "
             "docs/guides/run.md#close-the-port.",
         )
     require_all_agents(facts)

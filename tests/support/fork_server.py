@@ -107,6 +107,10 @@ def main():
         replace_streams(streams)
         apply(**json.loads(request.readline()))
         connection.sendall(b"%d" % os.getpid())
+    if sys.argv[1:2] == ["run"]:  # see own_firewall.py
+        capabilities = import_module("lictor.runtime.linux.capabilities")
+        if capabilities.has_net_admin():
+            capabilities.drop_net_admin()
     try:
         import_module("lictor.cli.main").main()
     except SystemExit as ended:

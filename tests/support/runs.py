@@ -9,6 +9,7 @@ from pathlib import Path
 from lictor.runtime.watchdog import status_of
 from support.command_lines import last_wins
 from support.node_proxy import NodeProxy
+from support.own_firewall import spare_firewall
 from support.polling import wait_for
 from support.processes import free_port, lictor_command
 
@@ -86,7 +87,8 @@ class Run:
         directory.mkdir(parents=True)
         self._mark = f"TEST_RUN={directory}".encode()
         with (directory / "out").open("wb") as out, (directory / "err").open("wb") as err:
-            self.process = subprocess.Popen(
+            self.process = spare_firewall(
+                subprocess.Popen,
                 [*prefix, *lictor_command(), *last_wins(["run", *arguments])],
                 stdin=stdin,
                 stdout=out,

@@ -4,6 +4,7 @@ import os
 import shlex
 
 from support import programs
+from support.own_firewall import WITHOUT_NET_ADMIN, is_at_risk
 from support.processes import lictor_command
 
 
@@ -14,6 +15,11 @@ def path_with_programs(directory):
         libraries = programs.environment(dig).get("LD_LIBRARY_PATH", "")
         scripts["dig"] = ["env", f"LD_LIBRARY_PATH={libraries}", dig]
     for name, command in scripts.items():
-        (directory / name).write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+        lines = ["#!/bin/sh", f'exec {shlex.join(command)} "$@"', ""]
+        if name == "lictor" and is_at_risk():
+            lines.insert(
+                1, f'[ "$1" = run ] && exec {shlex.join([*WITHOUT_NET_ADMIN, *command])} "$@"'
+            )
+        (directory / name).write_text("\n".join(lines))
         (directory / name).chmod(0o755)
     return f"{directory}{os.pathsep}{os.environ['PATH']}"

@@ -7,7 +7,7 @@ import re
 import shutil
 import signal
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,9 +38,19 @@ from lictor.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
 from lictor.run.ports import address_variable, upstreams_without_port
 
 from .flags import keys_flags, keys_plan, login_flags, login_plan
-from .inbound import NEED_ENVOY, UNIT_VARIABLE, check_inbound, inbound_flags, settle_firewall
+from .inbound import (
+    AUTO,
+    CLOSES_VARIABLE,
+    NEED_ENVOY,
+    UNIT_VARIABLE,
+    check_inbound,
+    closes_port,
+    has_old_unit,
+    inbound_flags,
+    is_in_mesh,
+    settle_firewall,
+)
 
-AUTO: Final = "auto"
 NO_COMMAND: Final = (
     "Warning: the unit's environment file sets no COMMAND, so no program is started. The file is "
     "no shell script: systemd ignores a line that begins with `export` or a byte order mark."
@@ -49,7 +59,6 @@ MAX_PORT: Final = 65535
 MIN_CHECK_INTERVAL: Final = 0.1
 CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[!-~]*")
 ENVOY_FLAGS: Final = ("envoy_binary", "grpc_addr", "grpc_ca_file", "grpc_ca_path")
-MESH_FLAGS: Final = ("mesh", "upstream", "protocol", "close_port")
 SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     **dict.fromkeys(ENVOY_FLAGS, ("envoy",)),
     **dict.fromkeys(
@@ -70,7 +79,9 @@ class _RunCommand(Command):
         values, words = self.parse(args)
         require_linux("lictor run")
         if values["rules_only"]:
-            _settle(words, values, is_required=True)
+            # the unit also starts this for a service that has no port, or no firewall to close it
+            is_optional = UNIT_VARIABLE in os.environ and not values["close_port"]
+            _settle(words, values, is_required=not is_optional)
             ctx.exit()
         with _closed_on_failure(words, values):
             return super().parse_args(ctx, args)
@@ -82,15 +93,26 @@ def _closed_on_failure(args: Sequence[str], values: Mapping[str, Any]) -> Iterat
     try:
         yield
     except Exception:
-        if values["close_port"] and not args:
-            _settle(args, values, is_required=False)
+        if not args:
+            with suppress(Failure):  # an invalid definition names no port; report the first error
+                _close(values)
         raise
 
 
+def _close(values: Mapping[str, Any]) -> None:
+    values = _with_one_port(values)
+    if closes_port(service := _service(values), values):
+        settle_firewall(service, (), values, is_required=False)
+
+
 def _settle(args: Sequence[str], values: Mapping[str, Any], *, is_required: bool) -> None:
+    values = _with_one_port(values)
+    settle_firewall(_service(values), args, values, is_required=is_required)
+
+
+def _with_one_port(values: Mapping[str, Any]) -> dict[str, Any]:
     ports = values["port"]
-    port = (ports[-1] if ports else 0) if isinstance(ports, tuple) else ports
-    settle_firewall(_service({**values, "port": port}), args, values, is_required=is_required)
+    return {**values, "port": (ports[-1] if ports else 0) if isinstance(ports, tuple) else ports}
 
 
 def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
@@ -106,9 +128,10 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 
     $ lictor run -name=web -port=auto -upstream=db -- ./web
 
-    It can declare the protocol, and leave the sidecar as the only way in:
+    In the mesh it closes the program's port, so the sidecar is the only way
+    in. -public keeps the port open to direct callers:
 
-    $ lictor run -name=voting -port=8080 -protocol=grpc -close-port -- ./voting
+    $ lictor run -name=shop -port=8080 -protocol=http -public -- ./shop
 
     Without -port the program is a job, which calls others and cannot be called:
 
@@ -121,7 +144,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     plan = plan_of(args, values)
     if plan.login and (agent.settings.token or agent.settings.token_file):
         raise Failure("Error: -login-method excludes a token, in a flag or in the environment")
-    if not plan.close_port:
+    if not plan.closes_port:
         settle_firewall(plan.service, args, values, is_required=False)
     if not args and "LICTOR_DROP_NET_ADMIN" in os.environ and "COMMAND" not in os.environ:
         echo(NO_COMMAND, err=True)
@@ -131,7 +154,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     # process 1 would lose a signal that arrives before the new process has its handlers
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
     try:
-        without = {*SECRET_VARIABLES, exit_codes.VARIABLE, UNIT_VARIABLE}
+        without = {*SECRET_VARIABLES, exit_codes.VARIABLE, UNIT_VARIABLE, CLOSES_VARIABLE}
         launch.exec_module("lictor.run.main", options, shown, without=without)
     except UnicodeEncodeError as error:
         raise Failure("Error: the values of flags must be valid UTF-8") from error
@@ -166,7 +189,11 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         check_interval=values["check_interval"],
         data_plane=data_plane,
         protocol=values["protocol"] or "",
-        close_port=values["close_port"],
+        closes_port=closes_port(service, values),
+        must_close_port=values["close_port"],
+        is_public=values["public"],
+        has_old_unit=has_old_unit(),
+        permanent_code=exit_codes.permanent(),
         unit=os.environ.get(UNIT_VARIABLE, ""),
         proxy=plan_for("", values),
         envoy_flags=envoy_flags,
@@ -226,7 +253,7 @@ def _data_plane(service: Mapping[str, Any], values: Mapping[str, Any]) -> DataPl
         chosen = "envoy"
     elif values["node_proxy"]:
         chosen = "node-proxy"
-    elif any(map(values.get, MESH_FLAGS)) or "SidecarService" in service.get("Connect", {}):
+    elif is_in_mesh(service, values):
         chosen = "builtin"
     defaults, _ = parse(run.flags, [])
     for name, planes in SIDECAR_FLAGS.items():

@@ -23,17 +23,24 @@ async def probe_command(
 ) -> Result:
     """Run ``command`` once. Only 0 passes: most tools exit with 1 for a server that is down."""
     try:
-        with os.fdopen(memory_file("check"), "rb") as output:
-            async with clock.timeout(PROBE_TIMEOUT):
-                code = await _run(command, variables, owned, output.fileno())
-            text = excerpt(os.pread(output.fileno(), MAX_EXCERPT, 0))
+        async with clock.timeout(PROBE_TIMEOUT):
+            code, output = await run_command(command, variables, owned, keep=MAX_EXCERPT)
     except TimeoutError:
         return Result("critical", f"The check command did not end in {PROBE_TIMEOUT:g}s")
     except OSError as error:
         return Result("critical", f"The check command did not start: {os_reason(error)}")
     if code:
-        return Result("critical", f"The check command exited with {code}{text}")
+        return Result("critical", f"The check command exited with {code}{excerpt(output)}")
     return Result("passing", "The check command succeeded")
+
+
+async def run_command(
+    command: str, variables: Mapping[str, str], owned: set[int], *, keep: int
+) -> tuple[int, bytes]:
+    """The exit code of a shell command, and the first ``keep`` bytes of output. Raises OSError."""
+    with os.fdopen(memory_file("check"), "rb") as output:
+        code = await _run(command, variables, owned, output.fileno())
+        return code, os.pread(output.fileno(), keep, 0)
 
 
 async def _run(command: str, variables: Mapping[str, str], owned: set[int], output: int) -> int:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from lictor import phrases
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK
+from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, SOURCE_ADDRESS
 from lictor.connect.records import OUTBOUND_ONLY, READY_CHECK
 
 from .options import DataPlane
@@ -74,6 +74,20 @@ class Definition:
             "Locality": self._service.get("Locality"),
             "Proxy": self._proxy | {"DestinationServiceName": self.name},
         }
+
+    def dial(self, program: Address) -> None:
+        """Have the sidecar call the host of ``program``, from its source address."""
+        if program.host != self._proxy.get("LocalServiceAddress", LOOPBACK):
+            self._proxy["LocalServiceAddress"] = program.host
+        if program.source:
+            self._proxy.setdefault("Config", {})[SOURCE_ADDRESS] = program.source
+        else:
+            self._proxy.get("Config", {}).pop(SOURCE_ADDRESS, None)
+
+    @property
+    def checks(self) -> list[dict[str, Any]]:
+        """The checks of the service and of its sidecar. A change applies to later registrations."""
+        return [*self._service["Checks"], *self.sidecar["Checks"]]
 
     @property
     def public(self) -> Address | None:

@@ -22,6 +22,7 @@ from .command_check import probe_command
 from .credentials import agent_variables
 from .definition import Definition
 from .health import Health, Result, probe
+from .inbound.listeners import Listeners
 from .options import RunFailed, RunPlan
 from .processes import Child, inherited_descriptors
 from .registration import report_health
@@ -55,6 +56,7 @@ class Instance:
         *,
         kept: KeptRegistration | None,
         sidecar: Sidecar | None,
+        listeners: Listeners | None,
     ) -> None:
         self._agent = agent
         self._runtime = runtime
@@ -62,6 +64,7 @@ class Instance:
         self._plan = plan
         self._owned = owned
         self._sidecar = sidecar
+        self._listeners = listeners
         self._variables: dict[str, str] = {}
         self._started_at = 0.0
         self.start_duration = 0.0
@@ -113,6 +116,8 @@ class Instance:
             await self.stop()
             if self._sidecar is not None:
                 await self._sidecar.resume(Deadline(self._clock, self._plan.start_timeout))
+            if self._listeners is not None:  # the next program may listen elsewhere
+                await self._listeners.observe()
             self.start(variables)
             return await self.becomes_healthy(timeout=timeout)
         except AgentError as error:
@@ -274,6 +279,9 @@ class Instance:
         if own.public and not is_listening(own.public):
             return Result("critical", f"The sidecar does not listen on {own.public}")
         result = await self._probe()
+        is_changing = result.gets_traffic != self.health.result.gets_traffic
+        if is_changing and self._listeners and (refusal := await self._listeners.observe()):
+            return Result("critical", refusal)
         if result.gets_traffic and not self.start_duration:
             self.start_duration = self._clock.now() - self._started_at
         return result

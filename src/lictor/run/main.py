@@ -25,7 +25,6 @@ from typing_extensions import override
 
 from lictor.client.errors import ClientError, PermissionDenied
 from lictor.client.http.agent_socket import is_default
-from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.admin import AdminFailed
 from lictor.connect.sidecar.lifetime import wait_for_network_loss
 from lictor.connect.sidecar.options import AgentAddress
@@ -38,7 +37,10 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
-from .definition import program_address
+from .definition import Definition, program_address
+from .inbound.checks import refused_checks
+from .inbound.listeners import Listeners, has_own_port
+from .inbound.port import Port
 from .instance import Instance
 from .notes import Notes
 from .options import RunFailed, RunPlan
@@ -52,6 +54,7 @@ from .waiting import Deadline
 
 if TYPE_CHECKING:
     from .environment import Environment
+    from .inbound.own_checks import OwnCheck
     from .login import Login
 
 STOPPING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
@@ -61,8 +64,6 @@ FORWARDED: Final = frozenset(
 )
 JOB_CONTROL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 """Forwarded only without a terminal. With one they must stop us, so that the shell notices."""
-DROP_VARIABLE: Final = "LICTOR_DROP_NET_ADMIN"
-"""Set by a unit that grants CAP_NET_ADMIN only for ``-close-port``."""
 ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
     PermissionDenied: "the agent refused the token: ",
     AdminFailed: "cannot listen on -admin-addr: ",
@@ -85,13 +86,7 @@ class Run:
         self._ending = asyncio.Event()
         self._error: BaseException | None = None
         self._signal = 0
-        self._closer = None
-        if (must_drop := os.environ.pop(DROP_VARIABLE, "")) or plan.close_port:
-            from .firewall.closed_port import PortCloser, drop_privilege
-
-            self._closer = PortCloser(plan) if plan.close_port else None
-            if must_drop:
-                drop_privilege()
+        self._port = Port(plan)
 
     async def run(self) -> int:
         """Return the program's exit code, negative for a signal. Raises what ended the run."""
@@ -120,7 +115,8 @@ class Run:
         """Start everything, and return when the program has exited."""
         plan, clock, stack = self._plan, self._runtime.clock, self._stack
         deadline = Deadline(clock, plan.start_timeout)
-        await self._close_port(program_address(plan.service))  # before what can wait or fail
+        # before anything that can wait or fail
+        await stack.enter_async_context(self._port.closed(program_address(plan.service)))
         adopt_orphans()
         self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
@@ -130,9 +126,11 @@ class Run:
         others = await wait_for_agent(agent, deadline)
         ports = stack.enter_context(closing(Reservations()))
         definition = await define(agent, plan, self._runtime.rng, ports, others)
-        await self._close_port(definition.program if plan.is_port_auto else None)
-        if self._closer is not None:
-            self._closer.finish(definition.upstreams if plan.command else ())
+        if plan.is_port_auto:
+            await stack.enter_async_context(self._port.closed(definition.program))
+        self._port.finish(definition.upstreams if plan.command else ())
+        checks, is_observed = self._take_over_checks(definition), has_own_port(definition)
+        listeners = Listeners(agent, clock, plan, definition, self._port) if is_observed else None
         others.clear()  # they would stay in memory for the whole run
         definition.variables |= self._systemd.variables if self._systemd else {}
         environment = await self._check_keys(agent, definition.id, deadline)
@@ -145,7 +143,14 @@ class Run:
         kind = sidecar_class(plan.data_plane)
         sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None
         instance = self._instance = Instance(
-            agent, self._runtime, plan, definition, self._owned, kept=kept, sidecar=sidecar
+            agent,
+            self._runtime,
+            plan,
+            definition,
+            self._owned,
+            kept=kept,
+            sidecar=sidecar,
+            listeners=listeners,
         )
         if definition.program is not None:
             self._background(instance.health.run_reports())
@@ -155,9 +160,13 @@ class Run:
             await sidecar.wait_until_ready(deadline)
             log.info("sidecar ready")
         stack.push_async_callback(instance.stop)
-        instance.start(await environment.load(deadline) if environment else {})
+        variables = await environment.load(deadline) if environment else {}
+        if listeners is not None:
+            listeners.attach(kept, sidecar)
+        instance.start(variables)
+        self._watch_inbound(agent, instance, listeners, checks)
         if definition.program is not None:
-            notes = Notes(agent, clock, instance, is_closed=plan.close_port)
+            notes = Notes(agent, clock, instance, listeners)
             self._background(
                 notes.run(kept, environment.has_bad_keys if environment else lambda: False)
             )
@@ -169,9 +178,32 @@ class Run:
             self._background(self._report_ready(instance, self._systemd))
         await instance.ended.wait()
 
-    async def _close_port(self, address: Address | None) -> None:
-        if self._closer is not None and address is not None:
-            await self._stack.enter_async_context(self._closer.closed(address))
+    def _take_over_checks(self, definition: Definition) -> list[OwnCheck]:
+        """The checks that we must run ourselves, because the agent is another user."""
+        if not (self._port.is_closed and (checks := refused_checks(definition))):
+            return []
+        from .inbound.own_checks import OwnCheck
+
+        return [OwnCheck(definition, each) for each in checks]
+
+    def _watch_inbound(
+        self,
+        agent: AgentLink,
+        instance: Instance,
+        listeners: Listeners | None,
+        checks: list[OwnCheck],
+    ) -> None:
+        if listeners is not None:
+            self._background(self._guard(listeners, instance))
+        for check in checks:
+            self._background(check.run(agent, self._runtime, self._owned))
+
+    async def _guard(self, listeners: Listeners, instance: Instance) -> None:
+        try:
+            await listeners.run()
+        except RunFailed:
+            instance.hurry.set()  # its port is open for as long as it drains
+            raise
 
     async def _report_ready(self, instance: Instance, systemd: Notifications) -> None:
         await instance.wait_until_discoverable()

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
-from lictor.connect.records import KEYS_REFUSED_NOTE, LOOPBACK_NOTE, OPEN_NOTE
+from lictor.connect.records import KEYS_REFUSED_NOTE, LOOPBACK_NOTE
 from lictor.runtime.interfaces import Clock
 
 from .agent import AgentLink
+from .inbound.listeners import Listeners
 from .instance import Instance
 from .registration import register_again
 from .sockets import is_loopback, listening_hosts
@@ -29,14 +30,14 @@ class Notes:
     """The notes of ``instance``, which the doctor and the UI read."""
 
     def __init__(
-        self, agent: AgentLink, clock: Clock, instance: Instance, *, is_closed: bool
+        self, agent: AgentLink, clock: Clock, instance: Instance, listeners: Listeners | None
     ) -> None:
         self._agent = agent
         self._clock = clock
         self._serving = instance.health.serving
         self._definition = instance.definition
         self._advertised = instance.definition.address
-        self._is_closed = is_closed
+        self._listeners = listeners
         self._listeners_note = ""
         self._listeners_due = clock.now()
 
@@ -49,7 +50,9 @@ class Notes:
             else:
                 await clock.wait(self._serving, until=clock.now() + INTERVAL)
             try:
-                if not self._is_closed and clock.now() >= self._listeners_due:
+                if self._listeners is not None:
+                    self._listeners_note = self._listeners.note
+                elif not self._definition.proxy_id and clock.now() >= self._listeners_due:
                     await self._observe_listeners()
                 lines = (self._listeners_note, KEYS_REFUSED_NOTE if has_bad_keys() else "")
                 notes = self._definition.ready_check["Notes"] = "\n".join(filter(None, lines))
@@ -60,19 +63,14 @@ class Notes:
                 log.debug("notes not published", error=str(error))
 
     async def _observe_listeners(self) -> None:
+        """Note a program outside the mesh that its callers cannot reach."""
         own, note = self._definition, ""
         assert own.program is not None
         if own.program.path or not (hosts := listening_hosts(own.program.port)):
             return
         self._listeners_due = self._clock.now() + LISTENERS_INTERVAL
-        exposed = [each for each in hosts if not is_loopback(each)]
-        address = str(replace(own.program, host=(exposed or hosts)[0]))
-        if own.proxy_id and exposed:
-            if (note := OPEN_NOTE + address) != self._listeners_note:
-                fix = "add -close-port, or let it listen on loopback only"
-                log.warning("the program can be reached around the mesh", address=address, fix=fix)
-        elif not (own.proxy_id or exposed) and await self._is_advertised_elsewhere():
-            note = LOOPBACK_NOTE + address
+        if all(map(is_loopback, hosts)) and await self._is_advertised_elsewhere():
+            note = LOOPBACK_NOTE + str(replace(own.program, host=hosts[0]))
             if note != self._listeners_note:
                 log.warning(
                     "the program listens only on loopback, where callers do not look for it",

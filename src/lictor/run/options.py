@@ -25,6 +25,10 @@ class RunFailed(Exception):
         self.code = code
 
 
+class CannotClose(RunFailed):
+    """This run cannot close its program's port. The message is the cause."""
+
+
 class KeysPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The ``-env-*`` flags."""
 
@@ -61,7 +65,15 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Empty outside the mesh."""
     protocol: str
     """Empty if the run declares none."""
-    close_port: bool
+    closes_port: bool
+    """Whether to close the program's port where that is possible."""
+    must_close_port: bool
+    """Whether the run must fail where it cannot close the port."""
+    is_public: bool
+    has_old_unit: bool
+    """Whether a unit of 0.6.0 starts this run, and so withholds CAP_NET_ADMIN by default."""
+    permanent_code: int
+    """The exit code for an error that no restart fixes."""
     unit: str
     """The instance of ``lictor-run@`` that starts this run, if any."""
     proxy: Plan

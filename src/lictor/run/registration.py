@@ -163,11 +163,9 @@ def _passed_listeners() -> list[Address]:
     return listeners_among(inherited_descriptors(withheld=()))
 
 
-def require_unused(plan: RunPlan, own: Address) -> None:
-    """Raise RunFailed if ``-close-port`` would close the port of another program."""
-    hosts = listening_hosts(own.port) if plan.close_port else []
-    if hosts and _is_opened_by_program(plan, own):
-        raise RunFailed(f"port {own.port}, which would be closed, is in use at {hosts[0]}")
+def other_listeners(plan: RunPlan, own: Address) -> list[str]:
+    """The addresses at which other programs use the port of ``own``, before ours has started."""
+    return listening_hosts(own.port) if _is_opened_by_program(plan, own) else []
 
 
 def _is_opened_by_program(plan: RunPlan, own: Address) -> bool:
@@ -179,7 +177,8 @@ def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None
     needed: list[tuple[Address | None, str]] = []
     if (own := definition.program) and _is_opened_by_program(plan, own):
         needed.append((own, "the program"))
-        require_unused(plan, own)
+        if plan.must_close_port and (hosts := other_listeners(plan, own)):
+            raise RunFailed(f"port {own.port}, which would be closed, is in use at {hosts[0]}")
     if plan.data_plane != "node-proxy":
         needed.append((definition.public, "the sidecar"))
         needed += [(at, f"the upstream {name}") for at, name in definition.upstreams.items()]

@@ -1,11 +1,15 @@
 """``lictor run`` is Envoy's parent itself."""
 
 import os
+import re
 import signal
+import stat
 from pathlib import Path
 
+import psutil
 import pytest
 from support.envoy import xds_agent
+from support.polling import wait_for
 from support.processes import free_port
 from support.runs import Runs
 
@@ -31,9 +35,15 @@ def test_they_end_together_and_the_program_has_none_of_envoys_files(agent, tmp_p
         assert [pid for pid, name in names.items() if "python" in name] == [run.process.pid]
         (envoy,) = (pid for pid, name in names.items() if name == "envoy")
         assert b"hush" not in Path(f"/proc/{envoy}/environ").read_bytes()
+        admin = Path(re.search(r"/\S+/admin\.sock", run.log)[0])
+        modes = [stat.S_IMODE(each.stat().st_mode) for each in (admin.parent, admin)]
+        assert modes == [0o700, 0o600]
+        sockets = psutil.Process(envoy).net_connections("tcp")
+        assert len([it for it in sockets if it.status == "LISTEN"]) == 1, "only the upstream"
         os.kill(envoy if killed == "envoy" else run.process.pid, signal.SIGKILL)
         assert run.wait() == (1 if killed == "envoy" else -signal.SIGKILL)
         run.until_gone()
+        wait_for("the removal of the admin socket", lambda: not admin.parent.exists())
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])

@@ -1,6 +1,7 @@
-"""``lictor run -close-port`` on one of two hosts, which are network namespaces."""
+"""The port of a program under ``lictor run``, on one of two hosts, which are network namespaces."""
 
 import http.client
+import json
 import os
 import select
 import signal
@@ -13,9 +14,15 @@ import pytest
 from support import processes
 from support.envoy import HAS_ENVOY
 from support.namespaces import Namespace, knocking
+from support.node_proxy import NodeProxy
+from support.own_firewall import WITHOUT_NET_ADMIN
 from support.polling import wait_for
 from support.processes import MESH
 from support.runs import Runs, job, python
+
+from lictor.connect.firewall.kernel import FirewallError, Nftables
+from lictor.connect.firewall.rules import PortUse
+from lictor.run.firewall import lasting_tables
 
 pytestmark = [
     pytest.mark.needs_root,
@@ -129,6 +136,7 @@ def program(hosts):
     for table in hosts.here.run("nft list tables").splitlines():
         if "lictor-closed" in table:
             hosts.here.run(f"nft delete {table}")
+    hosts.here(lasting_tables.set_route, PORT, is_present=False)
 
 
 def kill_all(run):
@@ -272,7 +280,8 @@ def test_the_address_for_probes_serves_only_probes_and_metrics(hosts, start, pla
             answer = link.getresponse()
             return answer.status, answer.read()
 
-    run = start("-name=web", f"-port={PORT}", plane, "-admin-addr=0.0.0.0:9100", "-drain-delay=0s")
+    flags = ["-public", "-admin-addr=0.0.0.0:9100", "-drain-delay=0s"]
+    run = start("-name=web", f"-port={PORT}", plane, *flags)
     run.until("its sidecar", lambda: "sidecar ready" in run.log)
     for path in ("/quitquitquit", "/config_dump", "/ready/../quitquitquit", "/stats", "/"):
         assert [ask(method, path)[0] for method in ("GET", "POST")] == [404, 404]
@@ -291,21 +300,185 @@ def test_another_user_cannot_call_as_the_service(hosts, start):
     assert allowed == [True, True, False]
 
 
-def test_without_the_flag_the_port_is_open_and_the_doctor_says_so(hosts, start):
-    def findings():
-        checks = hosts.here(hosts.agent.get, "/v1/lictor/doctor")["Checks"]
-        return next(each["Findings"] for each in checks if each["Code"] == "instance-open")
+MIRROR = r"""
+import socket, sys
+family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
+server = socket.create_server((sys.argv[1], 8080), family=family)
+server.settimeout(400)
+open("program", "w").write(open("/proc/self/status").read())
+while True:
+    link, (peer, *_) = server.accept()
+    with link:
+        if link.recv(4096):
+            head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+            link.sendall(head % len(peer) + peer.encode())
+"""
+"""Answers with its caller's address."""
+WEB = ("-name=web", f"-port={PORT}", "-drain-delay=0s")
+ENVOY = pytest.param("-envoy", marks=pytest.mark.needs_envoy)
 
-    flags = ["-name=web", f"-port={PORT}", "-mesh", "-stop-signal=INT", "-drain-delay=0s"]
-    web = start(*flags, *python(STUBBORN))
-    assert [each["Subject"] for each in web.until("the finding", findings)] == ["web"]
-    assert outsiders(hosts) == {True}
+
+def is_healthy(hosts, name="web"):
+    return hosts.here(hosts.agent.get, f"/v1/health/connect/{name}?passing")
+
+
+def seen_as(hosts, start, name):
+    """The address that ``MIRROR`` sees for the first call through the mesh after its start."""
+    source = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read().decode())"
+    variables = {"no_proxy": "*"}
+    flags = ["-name=caller", f"-upstream={name}:9000"]
+    caller = start(*flags, *python(source, "http://127.0.0.1:9000/"), variables=variables)
+    assert caller.wait() == 0, caller.log
+    return caller.output.strip()
+
+
+def leftovers(hosts):
+    routes = hosts.here.run("ip route show table local").splitlines()
+    return hosts.here.run("nft list tables").splitlines() + [x for x in routes if "192.0.0.8" in x]
+
+
+def open_findings(hosts, agent, headers=None):
+    checks = hosts.here(agent.request, "GET", "/v1/lictor/doctor", None, headers).json()["Checks"]
+    return next(each["Findings"] for each in checks if each["Code"] == "instance-open")
+
+
+@pytest.mark.parametrize("plane", ["-mesh", ENVOY])
+@pytest.mark.parametrize(
+    ("host", "flags", "seen", "is_open"),
+    [
+        ("0.0.0.0", ["-protocol=http"], "192.0.0.8", False),
+        ("0.0.0.0", ["-public"], ADDRESSES[0], True),
+        ("127.0.0.1", [], "127.0.0.1", False),
+    ],
+)
+def test_by_default_the_port_is_closed_and_no_caller_looks_local(
+    hosts, start, plane, host, flags, seen, is_open
+):
+    name = f"mirror-{len(flags)}-{is_open}".lower()
+    web = start(f"-name={name}", *WEB[1:], plane, *flags, *python(MIRROR, host))
+    assert seen_as(hosts, start, name) == seen
+    assert hosts.there(connects, ADDRESSES[0]) is is_open
+    assert hosts.here.as_user(OTHER_USER, connects, "127.0.0.1") is is_open
     assert has_net_admin((web.directory / "program").read_text()), "root's program is unchanged"
+    assert not open_findings(hosts, hosts.agent)
+    assert "[warn" not in web.log.lower()
+    web.close()
+    assert not leftovers(hosts)
+
+
+def test_a_program_that_takes_only_ipv6_sees_no_local_caller(hosts, start, tmp_path):
+    sidecar = {"sidecar_service": {"proxy": {"local_service_address": "::1"}}}
+    service = {"name": "six", "port": PORT, "connect": sidecar}
+    (file := tmp_path / "six.json").write_text(json.dumps({"service": service}))
+    start(f"-definition={file}", "-drain-delay=0s", *python(MIRROR, "::"))
+    assert seen_as(hosts, start, "six") == ADDRESSES[1]
+
+
+def test_under_the_node_proxy_the_port_is_closed_to_other_hosts(hosts, start, tmp_path):
+    proxy = NodeProxy(hosts.agent, [], tmp_path)
+    try:
+        hosts.here(proxy.start)
+        web = start("-name=shared", *WEB[1:], "-node-proxy", *python(MIRROR, "0.0.0.0"))
+        assert seen_as(hosts, start, "shared") == "192.0.0.8"
+        assert not hosts.there(connects, ADDRESSES[0])
+        assert hosts.here.as_user(OTHER_USER, connects, "127.0.0.1"), "the proxy may be any user"
+        web.close()
+    finally:
+        proxy.stop()
+
+
+def test_a_killed_run_leaves_nothing_for_a_program_on_loopback(hosts, start):
+    run = start(*WEB, "-mesh")
+    run.until("the early rules", lambda: "port closed" in run.log)
+    with hosts.here(socket.create_server, ("127.0.0.1", PORT)):
+        run.until("the owned table alone", lambda: len(leftovers(hosts)) == 1)
+        kill_all(run)
+        assert not leftovers(hosts)
+
+
+@pytest.mark.usefixtures("program")
+def test_two_runs_of_one_user_share_a_port_which_stays_closed_until_it_is_public(hosts, start):
+    runs = [start(*WEB, "-mesh") for _ in range(2)]
+    for each in runs:
+        each.until("its health", lambda run=each: "passing" in run.log)
+    for each in runs:
+        each.close()
+        assert outsiders(hosts) == {False}
+    assert start(*WEB, "-mesh", "-public", "-rules-only").wait() == 0
+    assert (outsiders(hosts), leftovers(hosts)) == ({True}, [])
+
+
+def test_a_definitions_checks_pass_although_the_agent_is_another_user(hosts, start, tmp_path):
+    script = ["sh", "-c", "test ! -e sick || exit 2"]
+    targets = {"http": f"http://{ADDRESSES[0]}:{PORT}/", "tcp": f"127.0.0.1:{PORT}", "args": script}
+    checks = [{"name": kind, kind: target, "interval": "1s"} for kind, target in targets.items()]
+    (file := tmp_path / "web.json").write_text(
+        json.dumps({"service": {"name": "web", "checks": checks}})
+    )
+    granted = "+net_admin,+dac_override"  # the interpreter may be in root's home
+    prefix = ["setpriv", "--reuid=4243", f"--inh-caps={granted}", f"--ambient-caps={granted}"]
+    program = ["--", "/bin/sh", "-c", 'exec "$@"', "sh", *python(MIRROR, "0.0.0.0")[1:]]
+    web = start(*WEB, "-mesh", f"-definition={file}", *program, prefix=prefix)
+    (instance,) = web.until("its health", lambda: is_healthy(hosts))
+    assert instance["Service"]["Proxy"]["DestinationServiceName"] == "web"
+    assert not hosts.here(connects, "127.0.0.1"), "the agent's user"
+    assert not has_net_admin((web.directory / "program").read_text())
+    (web.directory / "sick").touch()
+    web.until("the script's failure", lambda: not is_healthy(hosts))
+
+
+def test_without_the_capability_or_acls_it_warns_and_the_doctor_reports(hosts, start):
+    web = start(*WEB, "-mesh", *python(MIRROR, "0.0.0.0"), prefix=WITHOUT_NET_ADMIN)
+    found = web.until("the finding", lambda: open_findings(hosts, hosts.agent))
+    assert [each["Subject"] for each in found] == ["web"]
+    assert "-public" in web.log
+    assert hosts.there(connects, ADDRESSES[0])
+
+
+@pytest.mark.parametrize(
+    ("host", "flags", "variables", "outcome"),
+    [
+        ("0.0.0.0", [], {}, 1),
+        ("0.0.0.0", ["-check=none"], {"LICTOR_EXIT_CODES": "detailed"}, 78),
+        ("0.0.0.0", [], {"LICTOR_RUN_UNIT": "db", "LICTOR_UNIT_CLOSES_PORTS": "1"}, 1),
+        ("0.0.0.0", [], {"LICTOR_RUN_UNIT": "db", "LICTOR_DROP_NET_ADMIN": "1"}, "old unit"),
+        ("0.0.0.0", ["-public"], {}, "runs"),
+        ("127.0.0.1", [], {}, "runs"),
+    ],
+)
+def test_with_acls_a_program_that_stays_open_is_stopped(
+    hosts, start, cluster, token, host, flags, variables, outcome
+):
+    flags = [*flags, "-name=db", *WEB[1:], "-mesh", f"-http-addr={cluster.agent.address}"]
+    variables = variables | {"CONSUL_HTTP_TOKEN": token["SecretID"]}
+    run = start(*flags, *python(MIRROR, host), variables=variables, prefix=WITHOUT_NET_ADMIN)
+    if isinstance(outcome, int):
+        assert run.wait() == outcome
+        assert all(cure in run.log for cure in ("loopback", "-public", "CAP_NET_ADMIN"))
+        assert not hosts.there(connects, ADDRESSES[0])
+        return
+    run.until("its health", lambda: "passing" in run.log)
+    assert ("lictor install" in run.log) is (outcome == "old unit")
+    if outcome == "old unit":
+        found = run.until("the finding", lambda: open_findings(hosts, cluster.agent, ROOT))
+        assert "lictor install" in json.dumps(found)
+
+
+@pytest.mark.usefixtures("program")
+@pytest.mark.parametrize(("missing", "closes"), [("fib ", True), ("flags owner", False)])
+def test_an_older_kernel_gets_all_rules_or_none(hosts, monkeypatch, missing, closes):
+    run = Nftables.run
+    monkeypatch.setattr(Nftables, "run", lambda it, text: run(it, text.replace(missing, "? ")))
+    use = PortUse(port=PORT, is_closed=True, has_program=False, service="db")
+    with suppress(FirewallError):
+        hosts.here(lasting_tables.settle, use)
+    assert outsiders(hosts) == {not closes}
+    assert bool(leftovers(hosts)) is closes
 
 
 def test_without_the_privilege_nothing_starts(start):
-    prefix = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"]
-    run = start("-name=web", f"-port={PORT}", "-close-port", "--", "echo", "ran", prefix=prefix)
+    flags = ["-name=web", f"-port={PORT}", "-close-port"]
+    run = start(*flags, "--", "echo", "ran", prefix=WITHOUT_NET_ADMIN)
     assert (run.wait(), run.output) == (1, "")
     assert "CAP_NET_ADMIN" in run.log
 

@@ -5,6 +5,7 @@ import pytest
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.sidecar import launch
 from lictor.run.definition import Definition
+from lictor.run.firewall import lasting_tables
 
 pytestmark = pytest.mark.needs_linux
 
@@ -24,6 +25,15 @@ def plans(monkeypatch):
     ran = []
     monkeypatch.setattr(launch, "exec_module", lambda _, given, *__, **___: ran.append(given[1]))
     return ran
+
+
+@pytest.fixture(autouse=True)
+def settled(monkeypatch):
+    """What the command has asked of the firewall, which no test here may change."""
+    uses = []
+    monkeypatch.setattr(lasting_tables, "settle", lambda use: uses.append(use) or [])
+    monkeypatch.setattr(lasting_tables, "existing", list)
+    return uses
 
 
 def defined(plan, suffix="1"):
@@ -66,11 +76,44 @@ def test_a_protocol_or_a_closed_port_chooses_the_sidecar(lictor, plans, monkeypa
 
 
 @pytest.mark.parametrize(
+    ("line", "closes"),
+    [
+        ("-port=80 -mesh", True),
+        ("-port=80 -node-proxy", True),
+        ("-port=auto -upstream=db -- true", True),
+        ("-port=80 -protocol=http -public", False),
+        ("-port=80", False),
+        ("-upstream=db:1 -- true", False),
+    ],
+)
+def test_the_port_of_a_program_in_the_mesh_is_closed_by_default(lictor, plans, line, closes):
+    lictor("run", "-name=web", *line.split())
+    assert (plans[0].closes_port, plans[0].must_close_port) == (closes, False)
+
+
+@pytest.mark.parametrize(
+    ("is_new", "flag", "closes"),
+    [(True, "-mesh", True), (False, "-mesh", False), (False, "-close-port", True)],
+)
+def test_early_rules_close_only_a_port_that_the_units_run_can_pass(
+    lictor, settled, monkeypatch, is_new, flag, closes
+):
+    monkeypatch.setenv("LICTOR_RUN_UNIT", "db")
+    if is_new:
+        monkeypatch.setenv("LICTOR_UNIT_CLOSES_PORTS", "1")
+    assert lictor("run", "-rules-only", "-name=db", "-port=80", flag).code == 0
+    assert [each.is_closed for each in settled] == [closes]
+
+
+def test_a_run_that_cannot_start_closes_the_port_of_a_running_program(lictor, settled):
+    assert lictor("run", "-name=db", "-port=80", "-mesh", "-token-file=/missing").code == 1
+    assert {each.is_closed for each in settled} == {True}
+
+
+@pytest.mark.parametrize(
     ("fields", "starts"),
     [
-        ('port = 80  check { http = "http://localhost/up"  interval = "1s" }', False),
-        ('port = 80  check { tcp = "[::1]:80"  interval = "1s" }', False),
-        ('port = 80  check { http = "http://localhost:8080/a:80"  interval = "1s" }', True),
+        ('port = 80  check { http = "http://localhost/up"  interval = "1s" }', True),
         ('port = 80  connect { sidecar_service { proxy { config { protocol = "tcp" } } } }', False),
         ('socket_path = "/run/web"', False),
     ],
@@ -110,6 +153,9 @@ def test_the_last_of_two_ports_counts_with_a_warning(lictor, plans):
         ("-port=1 -protocol=udp", 1, "-protocol"),
         ("-protocol=http -- true", 1, "-port"),
         ("-close-port -- true", 1, "-port"),
+        ("-public -- true", 1, "-port"),
+        ("-port=1 -public -close-port", 1, "-public"),
+        ("-port=1 -public -close-port -rules-only", 1, "-public"),
         ("-port=1 -protocol=grpc -node-proxy", 1, "-node-proxy"),
         ("-port=1 -close-port -node-proxy", 1, "-close-port"),
         ("-port=1 -envoy -node-proxy", 1, "-node-proxy"),

@@ -10,7 +10,7 @@ from support.simulated_client import run_link
 from support.simulated_cluster import CALLER, simulated
 
 from lictor.client.core.registration import KeptRegistration
-from lictor.connect.records import READY_CHECK
+from lictor.connect.records import OPEN_NOTE, READY_CHECK
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.agent.mesh.open_programs import open_programs
 from lictor.registry.model.agent_health import MAX_OPEN, AgentHealth
@@ -47,11 +47,14 @@ async def test_the_doctor_reports_a_fault_while_it_is_observed(
     await agent.driver.run(kept.register())
     health = SimpleNamespace(serving=asyncio.Event())
     instance = SimpleNamespace(definition=definition, health=health)
-    notes = Notes(agent, cluster.world.host(CALLER).runtime.clock, instance, is_closed=False)
+    listeners = SimpleNamespace(note=f"{OPEN_NOTE}[::]:80" if "::" in hosts else "")
+    clock = cluster.world.host(CALLER).runtime.clock
+    notes = Notes(agent, clock, instance, listeners if plane else None)
     running = asyncio.ensure_future(notes.run(kept, lambda: has_bad_keys))
     await asyncio.sleep(5)
     assert await found() == codes
     hosts, has_bad_keys = ["127.0.0.1" if plane else "::"], False
+    listeners.note = ""
     await asyncio.sleep(35)
     assert await found() == set()
     await cancel_and_wait(running)

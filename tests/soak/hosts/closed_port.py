@@ -32,7 +32,7 @@ def check_closed_port(network, s1, host):
     host.write("/etc/systemd/system/program.service", PROGRAM)
     host.run("systemctl enable --now program nftables && systemctl enable lictor-run@db")
     s1.until(direct := f"curl -sfIm 5 {host.address}:{PORT}/BSD")
-    set_options(host, f"-port={PORT} -close-port")
+    set_options(host, f"-port={PORT} -mesh")
     host.until("systemctl is-active lictor-run@db")
 
     with knocking(network.namespace, host.address, PORT):
@@ -56,11 +56,11 @@ def check_closed_port(network, s1, host):
         set_options(host, "-port=5433 -close-port")
         host.until(f"{TABLES}-5433")
 
-    announce("Without the flag, and uninstalled")
-    set_options(host, f"-port={PORT} -mesh")
+    announce("Public, closed by default, and uninstalled")
+    set_options(host, f"-port={PORT} -mesh -public")
     s1.until(direct)
     host.run(f"! {TABLES}")
-    set_options(host, f"-port={PORT} -close-port")
+    set_options(host, f"-port={PORT} -mesh")
     host.until(f"{TABLES} && systemctl is-active lictor-run@db")
     host.run("lictor install -uninstall && ! nft list tables | grep lictor")
     s1.run(direct)

@@ -33,7 +33,7 @@ SERVICE = """service {
 FIND_NGINX = "curl -sm 5 nginx.service.consul | grep 'from nginx'"
 CALL_WEB = "curl -sfIm 10 127.0.0.1:9191/BSD"
 UNITS = {
-    "web": "OPTIONS=-port=8080 -protocol=http -close-port\n"
+    "web": "OPTIONS=-port=8080 -protocol=http\n"
     "COMMAND=busybox httpd -f -p 8080 -h /usr/share/common-licenses\n",
     "report": "OPTIONS=-upstream=web:9191\nCOMMAND=sleep 3600\n",
 }

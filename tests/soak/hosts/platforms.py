@@ -132,7 +132,7 @@ def check_arm64(folder):
         port = free_port()
         web = (sys.executable, "-m", "http.server", "--bind=127.0.0.1", "-d", folder, str(port))
         server = subprocess.Popen(
-            [arm, "run", address, "-name=web", f"-port={port}", "-mesh", "--", *web],
+            [arm, "run", address, "-name=web", f"-port={port}", "-mesh", "-public", "--", *web],
             stderr=stack.enter_context((folder / "web.log").open("w")),
         )
         stack.callback(server.wait, SECONDS)

@@ -1,1 +1,1 @@
-"""The firewall tables with which ``lictor run -close-port`` closes a program's port."""
+"""The firewall tables with which ``lictor run`` closes a program's port."""

@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from lictor.client.core.registration import REGISTER
 from lictor.connect.proxycfg.registrations import OWN_PROXY
+from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
@@ -22,6 +23,8 @@ from lictor.runtime.tasks import cancel_and_wait
 
 SETTLE_TIME: Final = 1.0
 """Seconds for other proxies to learn of an instance or an intention that we have just seen."""
+UPDATE_TIME: Final = 0.25
+"""Seconds for the node proxy to read a changed registration from its agent."""
 
 
 class Sidecar:
@@ -63,6 +66,10 @@ class Sidecar:
         """Drain, and wait for the end."""
         self._stopping.set()
         await asyncio.wait([self._running])
+
+    async def dials(self, program: Address) -> bool:
+        """Whether the sidecar has applied the source address of ``program``."""
+        raise NotImplementedError
 
     def send_callers_away(self) -> None:
         """Ask HTTP/2 callers to reconnect, until :meth:`resume`. Their proxies may see only TCP."""
@@ -137,6 +144,11 @@ class NodeProxySidecar(Sidecar):
     """The host's node proxy, which serves each sidecar that has no proxy of its own."""
 
     label = "the node proxy"
+
+    @override
+    async def dials(self, program: Address) -> bool:
+        await self._runtime.clock.sleep(UPDATE_TIME)  # it is another user's, and cannot be asked
+        return True
 
     @override
     async def _cut_off(self) -> None:

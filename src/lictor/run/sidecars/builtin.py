@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.connect.proxy.parent.supervisor import Process
+from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.access_log import AccessLogFailed, AccessLogger
 from lictor.connect.sidecar.admin import serve_admin
 from lictor.connect.sidecar.proxy import Proxy, log_agent_status
@@ -62,6 +63,12 @@ class BuiltinSidecar(Sidecar):
     async def _cut_off(self) -> None:
         if self._proxy is not None:
             self._proxy.supervisor.drain(0.0)
+
+    @override
+    async def dials(self, program: Address) -> bool:
+        snapshot = self._proxy.feed.snapshot if self._proxy else None
+        is_known = snapshot and snapshot.public and snapshot.public.app.source == program.source
+        return bool(is_known) and not await self._listeners()
 
     async def _own(self, process: Process) -> None:
         self._owned.add(process.pid)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
+from http import HTTPStatus
 
 from typing_extensions import override
 
+from lictor.connect.envoy.application import CLUSTER
 from lictor.connect.envoy.parent import LEAVE, RETURN
 from lictor.connect.envoy.thread import EnvoyThread
 from lictor.connect.proxycfg.snapshot import Address
@@ -15,7 +18,7 @@ from lictor.run.options import RunFailed
 from lictor.run.waiting import Deadline
 
 from .base import Sidecar
-from .envoy_probes import envoy_probes
+from .envoy_admin import ask_envoy, envoy_admin
 
 
 class EnvoySidecar(Sidecar):
@@ -23,14 +26,16 @@ class EnvoySidecar(Sidecar):
 
     label = "Envoy"
     _envoy: EnvoyThread
+    _admin = ""
 
     @override
     async def run(self, stopping: asyncio.Event) -> None:
-        async with envoy_probes(self._plan.proxy.admin) as admin:
-            await self._run_envoy(stopping, admin)
+        async with envoy_admin(self._runtime.clock, self._plan.proxy.admin) as self._admin:
+            await self._run_envoy(stopping)
 
-    async def _run_envoy(self, stopping: asyncio.Event, admin: Address) -> None:
-        plan, flags = self._plan, (f"-proxy-id={self._definition.proxy_id}", f"-admin-bind={admin}")
+    async def _run_envoy(self, stopping: asyncio.Event) -> None:
+        plan = self._plan
+        flags = (f"-proxy-id={self._definition.proxy_id}", f"-admin-bind=unix://{self._admin}")
         variables = agent_variables(self._agent.address.settings)
         envoy = self._envoy = EnvoyThread([*flags, *plan.envoy_flags], variables, self._owned)
         envoy.exited.add_done_callback(lambda _: stopping.set())
@@ -41,6 +46,16 @@ class EnvoySidecar(Sidecar):
         finally:
             envoy.send(signal.SIGTERM)
             await asyncio.wait([envoy.exited])
+
+    @override
+    async def dials(self, program: Address) -> bool:
+        status, _, body = await ask_envoy(self._runtime.clock, self._admin, CLUSTER)
+        clusters = json.loads(body).get("configs", ()) if status == HTTPStatus.OK else ()
+        for each in clusters:
+            bound = each["cluster"].get("upstream_bind_config", {}).get("source_address", {})
+            if bound.get("address", "") == program.source:
+                return True
+        return False
 
     @override
     def send_callers_away(self) -> None:

@@ -13,6 +13,13 @@ PR_SET_NO_NEW_PRIVS: Final = 38
 EFFECTIVE, PERMITTED, INHERITABLE = range(3)
 
 
+def has_net_admin() -> bool:
+    """Whether this thread has the capability. Raises OSError."""
+    header, sets = (ctypes.c_uint32 * 2)(VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    _check(ctypes.CDLL(None, use_errno=True).capget(header, sets))
+    return bool(sets[EFFECTIVE] & 1 << CAP_NET_ADMIN)
+
+
 def drop_net_admin() -> bool:
     """Take it from this thread and all that it starts, for good; return whether it had it.
 
