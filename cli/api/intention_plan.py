@@ -98,6 +98,8 @@ class Plan(msgspec.Struct, frozen=True, rename="pascal"):
     changes: tuple[Change, ...]
     declared: tuple[Change, ...] = ()
     unseen: tuple[str, ...] = ()
+    unknown_added: tuple[str, ...] = ()
+    unknown_removed: tuple[str, ...] = ()
 
     @property
     def breaks(self) -> bool:
@@ -115,9 +117,15 @@ class Plan(msgspec.Struct, frozen=True, rename="pascal"):
         return [*_by_pair([*self.changes, *self.declared]), summary]
 
     def warn_of_unseen(self) -> None:
-        """Print why calls may be missing."""
+        """Print why calls may be missing, and the new names that match no service."""
         for each in self.unseen:
             echo(f"Warning: the plan may miss calls: {each}", err=True)
+        _note_unknown(self.unknown_added)
+
+
+def _note_unknown(names: Sequence[str]) -> None:
+    for name in names[:MAX_WARNINGS]:
+        echo(f"Note: no known service is named {name!r}; check the spelling", err=True)
 
 
 def _by_pair(changes: Sequence[Change]) -> Iterator[str]:
@@ -176,6 +184,7 @@ def warn_of_denials(
     except AgentError as error:
         _warn_unchecked(error)
         return
+    _note_unknown(plan.unknown_removed if is_written else plan.unknown_added)
     changes = [one.inverse() if is_written else one for one in (*plan.changes, *plan.declared)]
     lines = list(_by_pair([one for one in changes if one.breaks]))
     for line in lines[:MAX_WARNINGS]:

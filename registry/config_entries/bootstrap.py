@@ -29,5 +29,11 @@ def _command(at: int, document: Mapping[str, Any]) -> EntryWrite:
     except RegistryError as error:
         raise InvalidConfig(f"config_entries.bootstrap[{at}]: {error}") from error
     if isinstance(entry, ServiceIntentions):
+        for name in (entry.name, *(source.name for source in entry.sources)):
+            if name != name.strip() or not name.isprintable():
+                message = (
+                    f"the name {name!a} has white space or an invisible character; remove that"
+                )
+                raise InvalidConfig(f"config_entries.bootstrap[{at}]: {message}")
         return SetServiceIntentions(entry, cas=0)
     return SetConfigEntry(entry, cas=0)

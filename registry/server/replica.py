@@ -30,7 +30,7 @@ from lictor.registry.errors import (
 from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.workers import CHEAP_RECORDS
-from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.base import SERVER, Origin
 from lictor.registry.model.commands.log_entry import AnyCommand, Entry, encode
 from lictor.registry.model.commands.txn import ApplyOperations
 from lictor.registry.model.format_version import FORMAT_VERSION
@@ -39,6 +39,10 @@ from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.state.commands.format_hold import held_format
+from lictor.registry.state.commands.mesh.intention_guard import (
+    INTENTION_WRITES,
+    check_intention_write,
+)
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
@@ -136,6 +140,8 @@ class Replica:
         command = in_cluster_format(command, self.machine.state, self.older_servers())
         if type(command) is ApplyOperations:
             check_trees(self.machine.state, command.operations)
+        elif type(command) in INTENTION_WRITES and origin != SERVER:
+            check_intention_write(self.machine.state, command)
         now = self.clock.now()
         self._time, self._time_taken_at = self._log_time_at(now), now
         entry, admitted = encode(Entry(self._time, origin, command)), None

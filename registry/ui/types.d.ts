@@ -237,6 +237,7 @@ interface IntentionExplanation {
 
 interface Plan {
   Judged: number;
+  UnknownAdded?: string[];
   Changes: {
     Effect: string;
     Source: string;

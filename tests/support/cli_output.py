@@ -39,6 +39,7 @@ def masked(text: bytes) -> str:
 
 def verdict(stderr: bytes) -> str:
     """What is compared of ``stderr``: whether it has a message, and the HTTP statuses in that."""
+    stderr = re.sub(rb"Note: no known service .*\n", b"", stderr)  # Consul does not look
     statuses = re.findall(r"\bresponse (?:code: )?(\d{3})\b", stderr.decode(errors="replace"))
     return " ".join(["<message>", *statuses]) + "\n" if stderr.strip() else ""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -38,6 +38,8 @@ from .responses import intentions
 from .usage import SINCE, Usage, read_usage
 
 MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.maximum
+MAX_UNKNOWN: Final = 100
+CONSUL_SERVICE: Final = "consul"
 
 route = RouteTable(
     "lictor",
@@ -61,6 +63,10 @@ class Plan(Record, frozen=True, kw_only=True):
     """The upstreams and gateways' routes whose verdict would change, with or without traffic."""
     unseen: tuple[str, ...] = ()
     """Why calls may be missing from the plan."""
+    unknown_added: tuple[str, ...] = ()
+    """The names that match no known service, in the intentions that the draft adds or changes."""
+    unknown_removed: tuple[str, ...] = ()
+    """The same, in the intentions that it removes or changes."""
 
 
 @route(
@@ -117,13 +123,46 @@ def _plan(
     old, new, opened = intentions(before), intentions(after), usage.open_connections()
     seen = sort_changes(changes(flows, before=old, after=new, default_allow=default))
     needed = declared_changes(metered(declared), before=old, after=new, default_allow=default)
+    replaced = [entry for entry in current if _is_here(entry) and entry.name.lower() in drafted]
     return Plan(
         index=index,
         judged=len(flows),
         changes=tuple(replace(it, open=opened.get((it.source, it.destination), 0)) for it in seen),
         declared=tuple(it for it in needed if acl.allows("intentions", it.destination, "read")),
         unseen=tuple(usage.unseen),
+        unknown_added=_unknown(usage, acl, drafted.values(), replaced),
+        unknown_removed=_unknown(usage, acl, replaced, drafted.values()),
     )
+
+
+def _unknown(
+    usage: Usage,
+    acl: Authorizer,
+    entries: Iterable[ServiceIntentions],
+    others: Iterable[ServiceIntentions],
+) -> tuple[str, ...]:
+    """The names that no service has, in the intentions that are in ``entries`` but not ``others``.
+
+    There are none while no service is registered, as when the intentions are written first.
+    """
+    has_services = any(it.service.name != CONSUL_SERVICE for it in usage.instances)
+    if not has_services or not acl.allows_all("node", "", "read"):
+        return ()
+    known = usage.service_names()
+    destinations = {name.lower() for name in known}
+    kept = {(it.name.lower(), each.name): each for it in others for each in metered(it.sources)}
+    names: set[str] = set()
+    for entry in entries:
+        for source in metered(entry.sources):
+            other = kept.get((entry.name.lower(), source.name))
+            if other and (other.action, other.permissions) == (source.action, source.permissions):
+                continue
+            if source.name not in known:
+                names.add(source.name)
+            if entry.name.lower() not in destinations:
+                names.add(entry.name)
+    readable = (name for name in names - {WILDCARD} if acl.allows("service", name, "read"))
+    return tuple(sorted(readable)[:MAX_UNKNOWN])
 
 
 def _drafted(request: Request) -> dict[str, ServiceIntentions]:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import NoChain, compile_chain, protocol_of
+from lictor.connect.discovery.config_entries import TerminatingGateway
 from lictor.connect.intentions.flows import PROTOCOLS, TCP, Flow, Pair
 from lictor.connect.intentions.plan import Dependency
 from lictor.connect.traffic.telemetry import Edge, ProxyStatus
@@ -58,6 +59,16 @@ class Usage:
         """The TCP connections that are open now."""
         edges = (it for it in metered(self.edges) if it.open and it.protocol == TCP)
         return {(it.source, it.destination): it.open for it in edges}
+
+    def service_names(self) -> set[str]:
+        """The services that are registered, have a proxy or a gateway, or appear in a flow."""
+        names = {name for flow in metered(self.recorded) for name in flow.pair}
+        for service in (it.service for it in metered(self.instances)):
+            names.add(service.proxy.destination_service_name or service.name)
+        for entry in metered(self.entries):
+            if isinstance(entry, TerminatingGateway):
+                names.update(link.name for link in entry.services or ())
+        return names
 
     def flows(self) -> Iterator[Flow]:
         """The flows since ``since``."""

@@ -29,6 +29,7 @@ from lictor.registry.state.view import View
 
 from . import jwt_providers
 from .config_entries import delete_entry, set_entry, set_intentions
+from .intention_guard import check_intention_write
 from .intention_order import IntentionChange, order_intentions
 
 EXPOSING: Final = frozenset(kind.name for kind in KINDS.values() if kind.exposes_services)
@@ -108,6 +109,7 @@ def _write(tx: Transaction, write: EntryWrite) -> None:
     elif isinstance(write, DeleteConfigEntry):
         delete_entry(tx, write)
     else:
+        check_intention_write(tx.state, write)
         set_intentions(tx, write)
 
 

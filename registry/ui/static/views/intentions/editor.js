@@ -89,6 +89,7 @@ export function editor(signal, from, until, stored) {
   }
 
   async function submit() {
+    if (!original) for (const end of [source, destination]) end.value = end.value.trim();
     entry = await readEntry(destination.value);
     const [before, now] = [seen, sourceOf(entry, source.value)];
     seen = now;

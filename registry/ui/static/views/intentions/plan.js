@@ -65,7 +65,8 @@ function verdict(plan) {
   const cut = open ? `, with ${count(open, "open connection")}` : "";
   if (lost.length) return notice("bad", `This breaks, or may break, ${number(lost.length)} of ${flows}${cut}.`);
   if (broken(plan)) return null;
-  if (plan.Judged) return notice(plan.Unseen?.length ? "info" : "good", `This breaks none of ${flows}.`);
+  const hasDoubts = plan.Unseen?.length || plan.UnknownAdded?.length;
+  if (plan.Judged) return notice(hasDoubts ? "info" : "good", `This breaks none of ${flows}.`);
   return notice("info", "The proxies have seen no traffic to this destination, so nothing known breaks.");
 }
 
@@ -75,6 +76,7 @@ export function report(plan) {
   const pairs = [...Map.groupBy(plan.Changes, (it) => JSON.stringify([it.Source, it.Destination, it.Effect])).values()];
   const omitted = declared.splice(MAX_CHANGES).length;
   return [
+    plan.UnknownAdded?.map((name) => notice("warn", `No known service is named "${name}". Check the spelling.`)),
     verdict(plan),
     declared.length > 0 && notice("bad", declared.map(declaredCall), omitted > 0 && `And ${number(omitted)} more.`),
     plan.Unseen?.map((each) => notice("warn", sentence(each))),
