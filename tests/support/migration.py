@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 
+from support.command_lines import last_wins
 from support.polling import attempts
 from support.process_cluster import FAST
 from support.processes import MESH, Agent, Response, consul_binary, lictor_command
@@ -141,12 +142,12 @@ class Pair:
         self, step: str, *flags: str, check: bool = True
     ) -> subprocess.CompletedProcess[str]:
         """Run ``lictor migrate STEP``. With ``check``, it must succeed."""
-        command = [*lictor_command(), "migrate", step]
+        command = ["migrate", step]
         command += [f"-http-addr={self.lictor.url}", f"-token={MANAGEMENT}"]
         if step in ("plan", "start"):
             command += [f"-consul-addr={self.consul.url}", f"-consul-token-file={self.token_file}"]
         done = subprocess.run(
-            [*command, *flags],
+            [*lictor_command(), *last_wins([*command, *flags])],
             capture_output=True,
             text=True,
             timeout=SECONDS,

@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 from uuid import uuid4
 
 import pytest
+from support.command_lines import last_wins
 from support.polling import wait_for
 from support.processes import lictor_command
 
@@ -78,7 +79,10 @@ def lictor(mesh, *words):
 def start(mesh, *more):
     flags = ("-steps=20,50,100", "-interval=5s", "-step-timeout=2m", "-min-requests=50")
     return subprocess.Popen(
-        [*lictor_command(), "rollout", "api", "-to=v2", "-format=json", *flags, *more],
+        [
+            *lictor_command(),
+            *last_wins(["rollout", "api", "-to=v2", "-format=json", *flags, *more]),
+        ],
         env=os.environ | mesh.site.environment(TEAM),
         stdout=subprocess.PIPE,
         text=True,

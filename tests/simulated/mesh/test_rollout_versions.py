@@ -184,7 +184,7 @@ async def test_an_abort_moves_no_traffic_to_a_version_that_has_stopped(cluster, 
 async def test_a_rollout_that_ended_below_100_leaves_no_splitter(cluster, team_of, flags, end):
     async with team_of(cluster, bare=True) as team:
         await release(team, "v1")
-        await release(team, "v2", *QUICK, "-steps=30")
+        await release(team, "v2", *START[1:], "-steps=30", "-max-error-increase=20")
         assert await team.weights() == [70, 30]
         assert (await team.run(*flags)).code == 0
         assert (await team.splitter(), await team.serving()) == (None, {end})
