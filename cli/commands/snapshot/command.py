@@ -79,7 +79,9 @@ def save(agent: HTTPClient, args: tuple[str, ...], append_filename: str) -> None
 def _name_parts(agent: HTTPClient, names: set[str]) -> list[str]:
     """The values that ``-append-filename`` names, in a fixed order."""
     if unknown := sorted(names - {"version", "dc", "node", "status"}):
-        echo(f"Warning: -append-filename ignores {', '.join(unknown)}", err=True)
+        raise Failure(
+            f'Error: -append-filename takes version, dc, node and status, not "{unknown[0]}"'
+        )
     with error_prefix("Error reading the agent's configuration"), parsing_response():
         described = agent.get("/v1/agent/self").decode(dict[str, Any])
         config = described["Config"]

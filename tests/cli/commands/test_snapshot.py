@@ -37,6 +37,7 @@ def test_save_appends_the_version_and_datacenter_to_the_name(lictor, agent, tmp_
     agent.answers["GET /v1/agent/self"] = {"Config": {"Version": "1.22.0", "Datacenter": "dc1"}}
     lictor("snapshot", "save", "-append-filename=dc,version", str(tmp_path / "x.snap"))
     lictor("snapshot", "save", "-append-filename=dc", "-datacenter=dc2", str(tmp_path / "y"))
+    assert lictor("snapshot", "save", "-append-filename=dc,date", str(tmp_path / "z")).code == 1
     assert {one.name for one in tmp_path.iterdir()} == {"x-1.22.0-dc1.snap", "y-dc2"}
 
 
