@@ -23,6 +23,7 @@ from lictor.connect.firewall import netlink, rules
 from lictor.connect.firewall.kernel import FirewallError, Nftables
 from lictor.connect.firewall.sources import FIXED_SOURCES
 from lictor.runtime.linux.addresses import own_addresses
+from lictor.runtime.linux.capabilities import has_net_admin
 from lictor.runtime.linux.tcp_table import local_addresses
 from lictor.shell import command_line
 
@@ -41,6 +42,8 @@ def settle(use: rules.PortUse) -> list[str]:
     Such a port belongs to a program that ``lictor run`` does not start. Returns notes for the
     operator on ports that are open again or stay closed. Raises FirewallError.
     """
+    if not has_net_admin():  # the library would write its own complaint to standard error
+        raise FirewallError("Operation not permitted")
     with closing(Nftables()) as firewall:
         listing = firewall.run("list tables inet")
         obsolete = rules.obsolete_tables(listing, use, _is_listening)
