@@ -9,6 +9,7 @@ import msgspec
 from lictor import phrases
 from lictor.cli.api.intentions import all_intentions, between, find, refuse_duplicate, write
 from lictor.cli.api.settings import Http
+from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
@@ -107,7 +108,8 @@ def set_config(
 ) -> None:
     """Updates the certificate authority's configuration.
 
-    A new root is rotated in gradually, so sidecars keep trusting each other.
+    The file replaces all settings, except those of the key that it omits. Another
+    key rotates the root, and the command says so. Sidecars keep trusting each other.
 
     $ lictor connect ca set-config -config-file=ca.json
     """
@@ -123,8 +125,9 @@ def set_config(
     if force_without_cross_signing:
         config["ForceWithoutCrossSigning"] = True
     with error_prefix("Error updating the CA's configuration"):
-        agent.put(CONFIGURATION, body=config)
+        response = agent.put(CONFIGURATION, body=config)
     echo("Configuration updated!")
+    echo_warnings("CA", response)
 
 
 @connect.command("expose", http=Http.SERVER, summary="Expose a service through an ingress gateway")

@@ -35,6 +35,8 @@ from lictor.registry.model.records import CAConfiguration, Record
 from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.answer import Answer
 
+from .ca_changes import configure_with_warnings
+
 CONNECT_DISABLED: Final = f"{phrases.MESH_DISABLED} for the service mesh; set connect.enabled"
 ROOTS: Final = "roots"
 PEM_CHAIN: Final = "application/pem-certificate-chain"
@@ -138,7 +140,10 @@ async def read_configuration(request: Request) -> Reply[CAConfiguration]:
     body=ConfigurationBody,
 )
 async def set_configuration(request: Request) -> Reply[Empty]:
-    """Update the CA configuration; a new key or certificate rotates the root."""
+    """Update the CA configuration; a new key or certificate rotates the root.
+
+    Omitted settings of the key keep their values. ``X-Lictor-Warnings`` reports a rotation.
+    """
     body = await request.process_body(request.decode, ConfigurationBody)
     require_connect(request)
     check_datacenter(request.query, request.config.datacenter)
@@ -150,8 +155,7 @@ async def set_configuration(request: Request) -> Reply[Empty]:
         create_index=0,
         modify_index=0,
     )
-    await request.server.configure_authority(desired, request.origin)
-    return Reply()
+    return await configure_with_warnings(request, desired)
 
 
 @local(
