@@ -83,6 +83,7 @@ def test_a_repeated_key_is_refused(path, refused):
         ("acl token create -templated-policy=a -templated-policy=b", "-templated-policy-file"),
         ("acl role create -name=r -templated-policy=a -var=name:x -var=Name:y", "repeated"),
         ("acl token delete -id=a -accessor-id=b", "alias"),
+        ("connect envoy -sidecar-for=web -bootstrap stray", "no arguments"),
     ],
 )
 def test_no_value_replaces_or_hides_another(lictor, agent, line, error):

@@ -39,7 +39,7 @@ from lictor.connect.xds.client import MIN_LEASE
 from lictor.connect.xds.resources.base import BadSetting
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
 from lictor.connect.xds.versions import OLDEST_SUPPORTED, dotted, parse_version
-from lictor.process.errors import Failure, error_prefix
+from lictor.process.errors import BadFlag, Failure, error_prefix
 from lictor.process.terminal import echo, echo_data
 
 from .proxy import HIDDEN_BY_ACLS, registered_proxy_id, start_timeout_flag, wait_for_registration
@@ -66,6 +66,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 
     $ lictor connect envoy -sidecar-for web -bootstrap > envoy.json
     """
+    _check_envoy_arguments(args, runs_envoy=not values["bootstrap"])
     kind = _gateway_kind(values)
     for name in ("drain_timeout", "credential_grace"):
         if values[name] < 0:
@@ -93,6 +94,13 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     else:
         timeout = values["drain_timeout"]
         exec_envoy(binary, text.encode(), args, monitor, drain_timeout=timeout, gateway_kind=kind)
+
+
+def _check_envoy_arguments(args: tuple[str, ...], *, runs_envoy: bool) -> None:
+    if args and not args[0].startswith("-"):
+        raise BadFlag("Error: this command takes no arguments, except Envoy's own flags after --")
+    if args and not runs_envoy:  # scripts add -bootstrap to a line that otherwise runs Envoy
+        echo("Warning: -bootstrap runs no Envoy, so the flags after -- have no effect", err=True)
 
 
 def _with_followed_files(
