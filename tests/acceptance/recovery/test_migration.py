@@ -141,7 +141,8 @@ def test_leaves_of_consul_and_lictor_trust_each_other_across_a_rotation(ours, st
     assert handshake(before, new)
     assert handshake(new, after)
 
-    ours.put("/v1/connect/ca/configuration", {"Provider": "consul", "Config": {}})
+    generated = {"PrivateKey": "", "PrivateKeyType": "ec"}
+    ours.put("/v1/connect/ca/configuration", {"Provider": "consul", "Config": generated})
     wait_for("the new root", lambda: len(ours.get("/v1/agent/connect/ca/roots")["Roots"]) == 3)
     assert handshake(after, identity(ours, "rotated"))
 

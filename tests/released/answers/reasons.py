@@ -26,6 +26,9 @@ REASONS = {
     "A wildcard published services outside the mesh.": [
         r"^d5565948 1.22 .* GET /v1/(catalog/gateway-services/(in|gi)|health/ingress/gh) => .body",
     ],
+    "Under the name lictor, -keys made kv get ignore -recurse.": [
+        r": lictor kv get -keys -recurse => .stdout.\w/ is missing",
+    ],
     "0.4.0 changed these to today's Consul's, and its answers are released too.": [
         r"^d5565948 1.22 .* /v1/operator/keyring .*=> .status is 403 instead of 500",
         r'^d5565948 1.22 .*{"SourceNS": "x".* => .status is 400 ',
