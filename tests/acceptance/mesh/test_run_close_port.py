@@ -374,6 +374,26 @@ def test_a_program_that_takes_only_ipv6_sees_no_local_caller(hosts, start, tmp_p
     assert seen_as(hosts, start, "six") == ADDRESSES[1]
 
 
+@pytest.mark.parametrize("plane", ["-mesh", ENVOY])
+def test_a_caller_of_an_exposed_path_does_not_look_local(hosts, start, tmp_path, plane):
+    def ask(port, path):
+        with closing(http.client.HTTPConnection(ADDRESSES[0], port, timeout=30)) as link:
+            hosts.there(link.request, "GET", path)
+            return link.getresponse().read().decode()
+
+    path = {"path": "/up", "local_path_port": PORT, "listener_port": 9101}
+    config = {"envoy_prometheus_bind_addr": "0.0.0.0:9102"} if plane == "-envoy" else {}
+    sidecar = {"sidecar_service": {"proxy": {"expose": {"paths": [path]}, "config": config}}}
+    service = {"name": "web", "connect": sidecar}
+    (file := tmp_path / "web.json").write_text(json.dumps({"service": service}))
+    web = start(*WEB, plane, f"-definition={file}", *python(MIRROR, "0.0.0.0"))
+    web.until("its health", lambda: is_healthy(hosts) and hosts.there(connects, ADDRESSES[0], 9101))
+    assert ask(9101, "/up") == "192.0.0.8"
+    assert not config or "# TYPE" in ask(9102, "/metrics"), "Envoy reaches its own admin socket"
+    web.close()
+    assert "Cannot" not in web.log
+
+
 def test_under_the_node_proxy_the_port_is_closed_to_other_hosts(hosts, start, tmp_path):
     proxy = NodeProxy(hosts.agent, [], tmp_path)
     try:
