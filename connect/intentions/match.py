@@ -69,6 +69,8 @@ class Access:
     """Also required of a request that none of ``permissions`` matches."""
     rest_reason: str = ""
     """With ``permissions``: what decides on such a request, in words."""
+    rest_denied_by: Rule | None = None
+    """The wildcard intention that denies such a request, if that is the reason."""
 
     @property
     def allows_connections(self) -> bool:
@@ -263,20 +265,20 @@ def access_of(applying: Sequence[Rule], with_jwt: Iterable[Rule], *, default_all
         return Access(rule, rule.action == "allow" if rule else default_allow, jwt=jwt)
     permissions = rule.permissions
 
-    def closed(reason: str) -> Access:
-        return Access(rule, False, permissions, jwt, rest_reason=reason)  # noqa: FBT003
+    def closed(reason: str, wildcard: Rule | None = None) -> Access:
+        return Access(rule, False, permissions, jwt, (), reason, wildcard)  # noqa: FBT003
 
     if not default_allow:
         return closed("the default policy denies it")
     for wildcard in applying[1:]:
         if not wildcard.permissions and wildcard.action != "allow":
-            return closed(f"{_ends(wildcard)} denies it")
+            return closed(f"{_ends(wildcard)} denies it", wildcard)
     if permissions[-1].action == "allow":
         return closed("a list that ends with an allow denies all other requests")
     for wildcard in applying[1:]:
         permissions += wildcard.permissions or ()
         if permissions[-1].action == "allow":
-            return closed(f"{_ends(wildcard)} denies it")
+            return closed(f"{_ends(wildcard)} denies it", wildcard)
     rest_jwt = tuple(each for each in entries.values() if each not in jwt)
     return Access(rule, True, permissions, jwt, rest_jwt, "the default policy allows it")  # noqa: FBT003
 

@@ -99,7 +99,9 @@ class _Verdicts:
         allow = self._site.default_allow
         verdict = decide(rules, source=source, destination=self._destination, default_allow=allow)
         if verdict.blind:
-            return "decided per request", replace(verdict.access, rule=None, rest_reason="")
+            return "decided per request", replace(
+                verdict.access, rule=None, rest_reason="", rest_denied_by=None
+            )
         return "allowed" if verdict.allowed else "denied", None
 
 

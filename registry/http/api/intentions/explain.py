@@ -49,7 +49,7 @@ class ConsideredIntention(Record, frozen=True, kw_only=True):
     applies: bool
     """Whether it also matches the source."""
     decides: bool
-    """Whether it is the one that decided."""
+    """Whether it decided. A wildcard does too, for a request that no permission matches."""
 
 
 class IntentionExplanation(Record, frozen=True, kw_only=True):
@@ -122,7 +122,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         ConsideredIntention(
             rule=rule,
             applies=rules.applies_to(rule, about.source_ns, about.source),
-            decides=rule is verdict.rule,
+            decides=_decides(rule, verdict),
         )
         for rule in found
     ]
@@ -140,6 +140,15 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
             considered=tuple(considered),
         )
     )
+
+
+def _decides(rule: Intention, verdict: rules.Verdict) -> bool:
+    """Whether ``rule`` is the most specific one, or the wildcard that decides what that leaves."""
+    if rule is verdict.rule:
+        return True
+    if verdict.matched is not None:
+        return any(each is verdict.matched for each in rule.permissions or ())
+    return not verdict.blind and rule is verdict.access.rest_denied_by
 
 
 async def _tokens(
