@@ -236,6 +236,16 @@ def decide(
     ``jwt_refusal`` says why the request does not meet one; without it, none is met.
     """
     access = _access(rules, (source_ns, source), (destination_ns, destination), default_allow)
+    return verdict_of(access, request, index, jwt_refusal)
+
+
+def verdict_of(
+    access: Access,
+    request: Request | None,
+    index: int,
+    jwt_refusal: Callable[[JWTRequirement], str] | None,
+) -> Verdict:
+    """:func:`decide`, for a source whose ``access`` is known from an earlier verdict."""
     if not access.permissions or request is None:
         verdict = _l4_verdict(access, index)
     else:

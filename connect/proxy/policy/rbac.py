@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
-from lictor.connect.intentions.match import Verdict, decide, destination_of, source_of
+from lictor.connect.intentions.match import Verdict, decide, destination_of, source_of, verdict_of
 from lictor.connect.intentions.permissions import Inspection, Permission, Request, match_on_path
 from lictor.connect.proxycfg.snapshot import Policy
 from lictor.runtime.lru import LRUMap
@@ -69,12 +69,17 @@ class RBACFilter:
         """Authorize a connection from ``source``."""
         found = self._cache.get(source)
         if found is None:
-            found = self._cache[source] = self._decide(source, None)
+            found = self._cache[source] = self._decide(source)
         return found
 
     def permit(self, source: str, request: Request, tokens: Tokens | None = None) -> Admission:
         """Authorize ``request`` from ``source``; its ``tokens`` come from :attr:`jwt`."""
-        return self._decide(source, request, tokens)
+        connection = self.admit(source)
+        if connection.verdict is None:
+            return connection
+        refusal = tokens.refusal if tokens else None
+        verdict = verdict_of(connection.verdict.access, request, self.policy.index, refusal)
+        return Admission(verdict.allowed, verdict.reason, verdict, tokens)
 
     def admit_http(self, source: str) -> Admission:
         """Authorize a connection whose requests are then authorized one by one.
@@ -102,9 +107,7 @@ class RBACFilter:
         verdict = self.admit(source).verdict
         return verdict.access.permissions if verdict else ()
 
-    def _decide(
-        self, source: str, request: Request | None, tokens: Tokens | None = None
-    ) -> Admission:
+    def _decide(self, source: str) -> Admission:
         policy = self.policy
         if policy.closed:
             return Admission(allowed=False, reason=policy.closed)
@@ -113,8 +116,6 @@ class RBACFilter:
             source=source,
             destination=self._service,
             default_allow=policy.default_allow,
-            request=request,
             index=policy.index,
-            jwt_refusal=tokens.refusal if tokens else None,
         )
-        return Admission(verdict.allowed, verdict.reason, verdict, tokens)
+        return Admission(verdict.allowed, verdict.reason, verdict)

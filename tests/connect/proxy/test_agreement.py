@@ -159,7 +159,8 @@ async def agreed(api, sidecars, policy, calls):
             if each["Decides"]
         ]
         rule = expected.rule
-        assert named == ([(rule.source, rule.destination)] if rule else []), about
+        assert named[:1] == ([(rule.source, rule.destination)] if rule else []), about
+        assert not named[1:] or (rule.permissions and expected.permission is None), about
         assert reply["Allowed"] == expected.allowed, about
         assert reply.get("Permission") == expected.permission, about
         # check takes no request: to it, as to a connection, a rule with permissions says no

@@ -122,7 +122,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         ConsideredIntention(
             rule=rule,
             applies=rules.applies_to(rule, about.source_ns, about.source),
-            decides=_decides(rule, verdict),
+            decides=rule is verdict.rule or (not refusal and _decides_rest(rule, verdict)),
         )
         for rule in found
     ]
@@ -142,10 +142,8 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     )
 
 
-def _decides(rule: Intention, verdict: rules.Verdict) -> bool:
-    """Whether ``rule`` is the most specific one, or the wildcard that decides what that leaves."""
-    if rule is verdict.rule:
-        return True
+def _decides_rest(rule: Intention, verdict: rules.Verdict) -> bool:
+    """Whether ``rule`` is the wildcard that decided what the most specific rule has left open."""
     if verdict.matched is not None:
         return any(each is verdict.matched for each in rule.permissions or ())
     return not verdict.blind and rule is verdict.access.rest_denied_by

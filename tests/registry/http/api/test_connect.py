@@ -64,7 +64,7 @@ async def test_explain_decides_and_says_why(agent, query, allowed, permission):
     assert found["Index"] > 0
     assert [(one["Rule"]["SourceName"], one["Decides"]) for one in found["Considered"]] == [
         ("web", True),
-        ("*", False),
+        ("*", query == "&path=/x"),
     ]
 
 
