@@ -2,6 +2,7 @@
 
 import http.client
 import itertools
+import shutil
 import subprocess
 import time
 from contextlib import closing
@@ -116,6 +117,27 @@ def roll(directory, hosts, **options):
 
 def test_a_rolling_restart_at_new_addresses_fails_no_write(tmp_path):
     roll(tmp_path, Hosts())
+
+
+def test_a_server_may_move_to_the_address_of_its_refused_copy(tmp_path):
+    with ProcessCluster(tmp_path, 3) as cluster:
+        original, other = cluster.start().followers()
+        copy = cluster.add_server("copy", f"-node={original.name}")
+        original.stop()
+        shutil.copytree(original.data_dir, copy.data_dir)
+        original.launch()
+        until_ready(cluster.servers)
+        copy.launch()
+        wait_for("the verdict", lambda: "stays out of raft" in copy.log(), seconds=60.0)
+        assert readiness(copy) == 503
+
+        copy.kill()
+        original.kill()
+        original.ports = copy.ports
+        original.launch()
+        until_ready(cluster.servers, seconds=25.0)  # gossip would free the name after 30 s
+        other.kill()
+        wait_for("a write", lambda: put(original, "after", "1"))
 
 
 @pytest.mark.release

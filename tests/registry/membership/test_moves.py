@@ -93,6 +93,18 @@ def test_a_clone_stays_out_and_the_pool_becomes_quiet(cut):
     assert not original.serf.swim.member_states.moves.may_be_clone
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_refused_process_gets_the_name_30_s_after_the_member_has_failed(seed):
+    pool, holder = pool_with_node(5, seed=seed)
+    refused = start_again(pool)
+    pool.run(10.0 + 5 * seed)
+    holder.alive = False
+    others = [node for name, node in pool.nodes.items() if name != "x"]
+    assert pool.run(40.0, until=lambda: all(it.statuses()["x"] == "failed" for it in others))
+    assert not pool.run(20.0, until=lambda: is_known_at(pool, refused))
+    assert pool.run(12.0, until=lambda: is_known_at(pool, refused))
+
+
 @pytest.mark.parametrize("tags", [{"id": "other"}, {"role": "node"}])
 def test_another_node_does_not_get_the_name_at_once(tags):
     pool, _ = pool_with_node(3)

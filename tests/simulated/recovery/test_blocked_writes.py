@@ -111,8 +111,9 @@ async def test_a_server_that_is_elected_with_a_nearly_full_disk_hands_over(clust
 
 
 @pytest.mark.parametrize("fault", [fill, hang])
+@pytest.mark.parametrize("faulty", ["AB", "LA"])
 @simulated(3, **DENY)
-async def test_every_kind_of_write_gets_an_answer(cluster, world, fault):
+async def test_every_kind_of_write_gets_an_answer(cluster, world, fault, faulty):
     names = await roles(cluster)
     archive = await cluster.snapshot("c", token=ROOT)
     peer = f"{world.host(names['B']).address}:8300"
@@ -130,14 +131,17 @@ async def test_every_kind_of_write_gets_an_answer(cluster, world, fault):
         ("DELETE", f"/v1/operator/raft/peer?address={peer}", b""),
         ("PUT", "/v1/snapshot", archive),
     ]
-    cures = [fault(world.host(names[role]).disk) for role in "AB"]
+    cures = [fault(world.host(names[role]).disk) for role in faulty]
 
     async def answered(name, method, path, body):
-        await cluster.response(name, method, path, body, token=ROOT, timeout=2 * ANSWER_WITHIN)
+        began = world.now
+        await cluster.response(name, method, path, body, token=ROOT)
+        return [] if world.now - began < 2 * ANSWER_WITHIN else [(name, path, world.now - began)]
 
     for _ in ("before the leader has noticed", "afterwards"):
         at = (names["L"], "c")
-        await asyncio.gather(*(answered(name, *write) for name in at for write in writes))
+        late = await asyncio.gather(*(answered(name, *write) for name in at for write in writes))
+        assert not any(late), list(filter(None, late))
     for cure in cures:
         cure()
 

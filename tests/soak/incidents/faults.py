@@ -10,11 +10,15 @@ from support.site.simulated import SimulatedSite
 from lictor.registry.membership.events import MemberStatus
 from soak.invariants import hold
 
+from .copies import copies_come_and_go
 from .incident import LEAF_PATH
 
 HOUR = 3600.0
 FAILOVER_SECONDS = 10.0
 """The time within which two of three servers accept writes again."""
+ANSWER_SECONDS = 25.0
+"""The time within which every write has an answer: a wait for a leader, and one for a commit."""
+HANGS_FOR = 40.0
 
 
 # -- ordinary faults, which are mixed with the others ---------------------------------------------
@@ -228,6 +232,36 @@ async def no_descriptors(incident):
         host.release_descriptors()
 
 
+async def blocked_disks(incident):
+    """The disks of some servers are full or hang. Each write gets an answer, and a true one."""
+    site, rng = incident.site, incident.rng
+    await incident.roles()
+    disks = [incident.world.host(it).disk for it in rng.sample(site.servers, rng.randint(1, 3))]
+    usual = [(disk.capacity, disk.delay) for disk in disks]
+    for disk in disks:
+        if rng.random() < 0.6:
+            disk.fill(free=rng.choice((0, 300, 5000)))
+        else:
+            disk.delay = (HANGS_FOR, HANGS_FOR)
+    refused = []
+
+    async def write(name, key):
+        api = site.api(name, "shop")
+        response = await api.request("PUT", f"/v1/kv/{key}", "1", timeout=ANSWER_SECONDS)
+        if response.status != 200 and response.headers.get("x-lictor-outcome") != "unknown":
+            refused.append(key)
+
+    for _ in range(rng.randint(1, 3)):
+        prefix = f"shop/blocked/{incident.world.now}"
+        await asyncio.gather(*(write(name, f"{prefix}/{name}") for name in site.names))
+        await incident.pause(0.0, 6.0)
+    for disk, (capacity, delay) in zip(disks, usual, strict=True):
+        disk.capacity, disk.delay = capacity, delay
+    await site.cluster.until_ready(*site.servers, within=2 * HANGS_FOR)
+    stored = (await incident.insist("s0", "shop", "GET", "/v1/kv/shop/?keys&consistent")).json()
+    hold(set(refused).isdisjoint(stored), "a refused write was applied", refused, stored)
+
+
 async def clock_jump(incident):
     """Some wall clocks jump and are corrected. Leaves are signed in between."""
     site = incident.site
@@ -403,6 +437,8 @@ EXCLUSIVE = (
     swapped_addresses,
     clone,
     restart_beside_clone,
+    copies_come_and_go,
+    blocked_disks,
 )
 """These use up the cluster's fault tolerance, so an ordinary fault comes before or after them."""
 
