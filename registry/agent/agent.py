@@ -23,7 +23,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Registry
 from lictor.registry.client.servers_default import ServersDefault
-from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
+from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError, Unavailable
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,
@@ -66,6 +66,9 @@ log = structlog.get_logger("agent")
 
 SYNC_GRACE: Final = 0.5
 """Seconds that a registration waits for the catalog sync; it succeeds either way."""
+
+PERSIST_TIMEOUT: Final = 30.0
+"""Seconds that a registration waits for the agent's disk."""
 
 RELOAD_GRACE: Final = 3.0
 """The same for a reload."""
@@ -559,7 +562,14 @@ class Agent:
         If persisting fails, ``added`` is rolled back: it would not survive a restart.
         """
         try:
-            await self._effects.flush()
+            async with self._clock.timeout(PERSIST_TIMEOUT):
+                await self._effects.flush()
+        except TimeoutError as error:
+            self._effects.retry_if_failed()
+            raise Unavailable(
+                "timed out waiting for this agent's disk; the change is in effect, "
+                "but may not survive a restart"
+            ) from error
         except RegistryError:
             self._registrations.roll_back(added)
             raise

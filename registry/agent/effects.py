@@ -150,6 +150,10 @@ class Effects:
             self._write_failed.set()
             raise RegistryError(f"failed to persist: {error}") from error
 
+    def retry_if_failed(self) -> None:
+        """Have the files of a flush that nobody waits for written again, should it fail."""
+        self._write_failed.set()
+
     async def run_retries(self, clock: Clock) -> None:
         """Write the files that failed again, with backoff, until cancelled."""
         while True:

@@ -217,8 +217,8 @@ class Persistence:
 
     @property
     def has_failed(self) -> bool:
-        """Whether a change waits for :meth:`retry`."""
-        return bool(self._failed)
+        """Whether a change waits for :meth:`retry`, or is being written and may yet fail."""
+        return bool(self._failed) or self._write_lock.locked()
 
     async def retry(self) -> OSError | None:
         """Write the changes that failed before; return the first error."""

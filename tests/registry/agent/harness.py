@@ -43,6 +43,10 @@ class FakeClock:
         heappush(self._sleeping, (self.time + duration, next(self._order), future))
         await future
 
+    def timeout(self, duration: float) -> asyncio.Timeout:
+        """Never expires: the disk of these tests does not hang."""
+        return asyncio.timeout(None)
+
     async def wait(self, event: asyncio.Event, *, until: float | None) -> bool:
         if until is None:
             await event.wait()
