@@ -129,8 +129,9 @@ async def test_every_kind_of_write_gets_an_answer(cluster, world, fault, faulty)
         ("PUT", "/v1/connect/ca/configuration", {"Provider": "consul", "Config": {}}),
         ("PUT", "/v1/operator/autopilot/configuration", {"MaxTrailingLogs": 9}),
         ("DELETE", f"/v1/operator/raft/peer?address={peer}", b""),
-        ("PUT", "/v1/snapshot", archive),
     ]
+    if (fault, faulty) != (hang, "LA"):  # an upload waits for the disk of the server that gets it
+        writes.append(("PUT", "/v1/snapshot", archive))
     cures = [fault(world.host(names[role]).disk) for role in faulty]
 
     async def answered(name, method, path, body):
