@@ -67,7 +67,7 @@ class Upstreams:
             matches = await self._agent.get("/v1/connect/intentions/match", query)
         except PermissionDenied:
             return True
-        rules = matches.get(target) or ()
+        rules = matches.get(target) or []
         deciding = next((it for it in rules if it["SourceName"] in {self._service, "*"}), None)
         if deciding and deciding.get("Action") == "deny":
             return False
