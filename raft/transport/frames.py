@@ -73,6 +73,25 @@ class Proof(msgspec.Struct, frozen=True, array_like=True, tag=7):
     proof: bytes
 
 
+class KeyChallenge(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """Asks for proof of the server key. Only a member that has such a key sends it."""
+
+    nonce: bytes
+
+
+class KeyProof(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """The answer to a :class:`KeyChallenge`: one proof for each secret of the server key."""
+
+    nonce: bytes
+    proofs: tuple[bytes, ...]
+
+
+class KeyWelcome(Welcome, frozen=True, tag=11):
+    """Accepts a :class:`KeyProof`, and proves the server key in turn."""
+
+    proofs: tuple[bytes, ...] = ()
+
+
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Requests the bytes of a snapshot from ``offset`` on."""
 
@@ -95,7 +114,17 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 Control: TypeAlias = (
-    Hello | Welcome | Refused | Fetch | SnapshotChunk | Challenge | Proof | Identity
+    Hello
+    | Welcome
+    | Refused
+    | Fetch
+    | SnapshotChunk
+    | Challenge
+    | Proof
+    | Identity
+    | KeyChallenge
+    | KeyProof
+    | KeyWelcome
 )
 
 _decoder: msgspec.msgpack.Decoder[Control] = msgspec.msgpack.Decoder(Control)

@@ -12,6 +12,15 @@ purpose. Each side signs with its primary key and accepts any installed key, so 
 splits a cluster. Only the handshake is protected: see
 ``docs/decisions/0008-who-may-speak-raft.md``.
 
+A member that has a server key asks for it in place of the ``Welcome``::
+
+    accepts                              KeyChallenge(nonce)
+    opens     KeyProof(nonce, proofs)
+    accepts                              KeyWelcome(version, proofs) | Refused(reason)
+
+A server key has several secrets while it is replaced, and the two sides must share one of them. A
+side that has the empty secret needs no proof.
+
 Invariants
     G1  Only the cluster name is compared before the key is proved, so an unauthenticated peer does
         not learn this member's id.
@@ -31,7 +40,17 @@ from typing_extensions import override
 from lictor.raft.errors import RaftError
 from lictor.runtime.rejections import Reason
 
-from .frames import Challenge, Control, Hello, Proof, Refused, Welcome
+from .frames import (
+    Challenge,
+    Control,
+    Hello,
+    KeyChallenge,
+    KeyProof,
+    KeyWelcome,
+    Proof,
+    Refused,
+    Welcome,
+)
 
 NONCE_SIZES: Final = range(16, 65)
 NAME_LIMIT: Final = 256
@@ -46,6 +65,7 @@ NOT_MOVED: Final = "this member has not moved"
 """The start of the refusal of a clone."""
 OTHER_CLUSTER: Final = "another cluster"
 OTHER_MEMBER: Final = "this address belongs to another member"
+NO_SERVER_KEY: Final = "the peer does not have this cluster's server key"
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -96,7 +116,7 @@ class Handshake:
 
     ``cluster_id`` is for streams whose ends have no member id. It is sent in its place, and a peer
     that sends another one is refused; 0 stands for an ID that is not known. ``address`` gives
-    the sender's address for such streams.
+    the sender's address for such streams. ``server_key`` gives the secrets of the server key.
     """
 
     def __init__(
@@ -111,7 +131,9 @@ class Handshake:
         versions: Versions = RAFT_VERSIONS,
         cluster_id: Callable[[], int] = int,
         address: Callable[[], str] = str,
+        server_key: Callable[[], Sequence[str]] = lambda: ("",),
     ) -> None:
+        self.server_key = server_key
         self._address = address
         self.cluster_id = cluster_id
         self.purpose = purpose
@@ -157,6 +179,24 @@ class Handshake:
     believes = verifies
     """The released name of :meth:`verifies`."""
 
+    def key_nonce(self) -> bytes:
+        """A unique nonce from the rng, whose state is hidden by the server key."""
+        secret = "".join(self.server_key()).encode()
+        return hmac.digest(secret, b"nonce" + self._rng.randbytes(32), "sha256")
+
+    def key_proofs(self, side: str, hello: Hello, nonces: bytes) -> tuple[bytes, ...]:
+        """The proofs that ``side`` has each secret of the server key."""
+        signed = self._transcript(f"{side} with the server key", hello, nonces)
+        return tuple(hmac.digest(each.encode(), signed, "sha256") for each in self.server_key())
+
+    def require_key(self, proofs: Sequence[bytes], side: str, hello: Hello, nonces: bytes) -> None:
+        """Raise Rejected unless ``side`` has proved a secret of the server key, or need not."""
+        if "" in self.server_key():
+            return
+        expected = self.key_proofs(side, hello, nonces)
+        if not any(hmac.compare_digest(proof, valid) for proof in proofs for valid in expected):
+            raise Rejected(Reason.KEY, NO_SERVER_KEY)
+
     def _transcript(self, side: str, hello: Hello, nonce: bytes) -> bytes:
         return _encoder.encode(("lictor greeting", self.purpose, side, hello, nonce))
 
@@ -168,10 +208,11 @@ class OutboundHandshake:
         self.hello = hello
         self._handshake = handshake
         self._verified = False
+        self._key_nonces = b""
         self.version = 0
         """The negotiated version; 0 until the handshake is complete."""
 
-    def answer(self, control: Control) -> Proof | None:
+    def answer(self, control: Control) -> Proof | KeyProof | None:
         """The reply to ``control``; ``None`` when the handshake is complete.
 
         Raises:
@@ -190,9 +231,16 @@ class OutboundHandshake:
                 raise Rejected(Reason.KEY, "they have none of our gossip keys")
             self._verified = True
             return Proof(handshake.prove(OPENS, self.hello, control.nonce))
+        if isinstance(control, KeyChallenge) and not self._key_nonces:
+            self._require_gossip_key()
+            _check_nonce(control.nonce)
+            nonce = handshake.key_nonce()
+            self._key_nonces = control.nonce + nonce
+            return KeyProof(nonce, handshake.key_proofs(OPENS, self.hello, self._key_nonces))
         if isinstance(control, Welcome):
-            if handshake.keys is not None and handshake.insist and not self._verified:
-                raise Rejected(Reason.KEY, "they prove no gossip key")
+            self._require_gossip_key()
+            proofs = control.proofs if isinstance(control, KeyWelcome) and self._key_nonces else ()
+            handshake.require_key(proofs, ACCEPTS, self.hello, self._key_nonces)
             if not handshake.versions.oldest <= control.version <= handshake.versions.newest:
                 raise Rejected(
                     Reason.VERSION,
@@ -201,6 +249,10 @@ class OutboundHandshake:
             self.version = control.version
             return None
         raise Rejected(Reason.MALFORMED, f"unexpected {type(control).__name__}")
+
+    def _require_gossip_key(self) -> None:
+        if self._handshake.keys is not None and self._handshake.insist and not self._verified:
+            raise Rejected(Reason.KEY, "they prove no gossip key")
 
 
 class InboundHandshake:
@@ -211,12 +263,13 @@ class InboundHandshake:
         self._member = member
         self._is_compared = False
         self._nonce = b""
+        self._key_nonce = b""
         self.hello: Hello | None = None
         """The peer's claimed identity; authenticated after the handshake if a key is required."""
         self.version = 0
         """The negotiated version; 0 until the handshake is complete."""
 
-    def answer(self, control: Control) -> Challenge | Welcome:
+    def answer(self, control: Control) -> Challenge | KeyChallenge | Welcome:
         """The reply to ``control``. A :class:`Welcome` completes the handshake.
 
         Raises:
@@ -228,6 +281,8 @@ class InboundHandshake:
             if not self._handshake.verifies(control.proof, OPENS, self.hello, self._nonce):
                 raise Rejected(Reason.KEY, "the peer has none of our gossip keys")
             return self._welcome(self.hello)
+        if isinstance(control, KeyProof) and self._key_nonce and self.hello is not None:
+            return self._on_key_proof(self.hello, control)
         if self.hello is None:
             raise Rejected(Reason.MALFORMED, "a stream must begin with a handshake")
         raise Rejected(Reason.MALFORMED, f"unexpected {type(control).__name__}")
@@ -243,7 +298,7 @@ class InboundHandshake:
                 raise Rejected(Reason.CLUSTER, OTHER_CLUSTER_ID)
             self._is_compared = True
 
-    def _on_hello(self, hello: Hello) -> Challenge | Welcome:
+    def _on_hello(self, hello: Hello) -> Challenge | KeyChallenge | Welcome:
         handshake = self._handshake
         if (
             not 0 <= hello.sender < 2**63
@@ -263,7 +318,23 @@ class InboundHandshake:
         self._nonce = handshake.nonce()
         return Challenge(self._nonce, handshake.prove(ACCEPTS, hello, self._nonce))
 
-    def _welcome(self, hello: Hello) -> Welcome:
+    def _on_key_proof(self, hello: Hello, proof: KeyProof) -> KeyWelcome:
+        _check_nonce(proof.nonce)
+        nonces = self._key_nonce + proof.nonce
+        self._handshake.require_key(proof.proofs, OPENS, hello, nonces)
+        self.version = self._negotiate(hello)
+        return KeyWelcome(self.version, self._handshake.key_proofs(ACCEPTS, hello, nonces))
+
+    def _welcome(self, hello: Hello) -> KeyChallenge | Welcome:
+        version = self._negotiate(hello)
+        if any(self._handshake.server_key()):
+            self._key_nonce = self._handshake.key_nonce()
+            return KeyChallenge(self._key_nonce)
+        self.version = version
+        return Welcome(version)
+
+    def _negotiate(self, hello: Hello) -> int:
+        """The version to speak; raises Rejected if the peer wants another member or cluster."""
         ours = self._handshake.versions
         theirs = Versions(hello.oldest, hello.newest)
         version = ours.common(theirs)
@@ -272,8 +343,7 @@ class InboundHandshake:
         if hello.to != self._member:
             raise Rejected(Reason.MEMBER, OTHER_MEMBER)
         self.check_cluster()
-        self.version = version
-        return Welcome(version)
+        return version
 
 
 def _check_nonce(nonce: bytes) -> None:

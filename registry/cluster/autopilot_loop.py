@@ -23,6 +23,7 @@ from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
+from .admission.server_admission import ServerAdmission
 from .autopilot import (
     ALIVE,
     FAILED,
@@ -72,12 +73,12 @@ class AutopilotLoop:
         server: Server,
         force_leave: Callable[[str], Awaitable[None]],
         on_foreign: Callable[[str, str, str], None],
-        may_join: Callable[[ServerInfo], bool],
+        admission: ServerAdmission,
         metrics: AutopilotMetrics,
     ) -> None:
         """``on_foreign`` gets the name, the address and the reason of a server that is refused."""
         self._on_foreign = on_foreign
-        self._may_join = may_join
+        self._admission = admission
         self._rng = runtime.rng
         self._identified: set[int] = set()
         """The members that this leader has sent the cluster ID."""
@@ -114,6 +115,7 @@ class AutopilotLoop:
         self._dismissed.clear()
         self._missing.clear()
         self._identified.clear()
+        self._admission.reset()
         self._next_cleanup = None
         self._last_reason = ""
         self._metrics.unknown()
@@ -142,9 +144,12 @@ class AutopilotLoop:
                 )
         settings = await self.settings()
         await self._examine(seen, settings)
-        if await self._identify(alive, seen):
+        answering = [member for member, health in self.health.items() if health.stats is not None]
+        if await self._identify(alive, seen) or await self._admission.distribute_key(
+            alive, answering
+        ):
             return True
-        alive = await self._without_foreign(alive)
+        alive = await self._admitted(alive)
         now = self._clock.now()
         expect = max((each.expect for each in alive), default=0)
         change = self._membership_change(alive, gone, settings, now, expect)
@@ -251,15 +256,15 @@ class AutopilotLoop:
         self._identified.update(configuration.members)
         return True
 
-    async def _without_foreign(self, alive: Sequence[ServerInfo]) -> list[ServerInfo]:
+    async def _admitted(self, alive: Sequence[ServerInfo]) -> list[ServerInfo]:
         """The servers that are members, or have shown that they may join."""
         raft = self._server.raft
         configuration, ids = raft.configuration, {each.raft_id for each in alive}
         unproven = [each for each in alive if each.raft_id not in configuration.members]
         statuses = await self.statuses({each.raft_id: each.rpc_address for each in unproven})
-        accepted = [each for each in alive if each not in unproven]
+        candidates = []
         for server in unproven:
-            if (status := statuses.get(server.raft_id)) is None or not self._may_join(server):
+            if (status := statuses.get(server.raft_id)) is None:
                 continue
             if 0 != server.cluster_id == configuration.cluster_id:
                 last_index = raft.last_index
@@ -269,8 +274,9 @@ class AutopilotLoop:
             if reason:
                 self._on_foreign(server.name, server.address, reason)
             else:
-                accepted.append(server)
-        return accepted
+                candidates.append(server)
+        members = [each for each in alive if each not in unproven]
+        return members + await self._admission.admitted(candidates)
 
     # -- changes -----------------------------------------------------------------------------------
 

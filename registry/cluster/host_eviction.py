@@ -87,17 +87,19 @@ class HostEviction:
     # -- Raft --------------------------------------------------------------------------------------
 
     def may_join(self, server: ServerInfo) -> bool:
-        """Whether ``server``, which has just answered a call, has proved the key of its name."""
-        if not self.records.is_managed:
-            return True
-        caller = self._server.pool.open_caller(server.rpc_address)
-        host = self._gate.host_at(caller.transport if caller is not None else None)
-        if host and host.server and host.key == host_key(server.datacenter, server.name):
+        """Whether ``server`` :meth:`is_recorded`, if the cluster keeps records."""
+        if not self.records.is_managed or self.is_recorded(server):
             return True
         if not self._logged.get(server.raft_id):
             self._logged.put(server.raft_id, True)  # noqa: FBT003 - the map's value
             log.warning("server without a recorded key not added", member=server.name)
         return False
+
+    def is_recorded(self, server: ServerInfo) -> bool:
+        """Whether ``server``, which has just answered a call, has proved the key of its name."""
+        caller = self._server.pool.open_caller(server.rpc_address)
+        host = self._gate.host_at(caller.transport if caller is not None else None)
+        return bool(host and host.server and host.key == host_key(server.datacenter, server.name))
 
     def removed_servers(self) -> set[int]:
         """The Raft ids of the removed servers that gossip still knows."""

@@ -228,9 +228,7 @@ class Operator:
         """The costliest callers of every server."""
         server = self._server
         callers = server.evaluator.workers.callers
-        return await survey_callers(
-            request, self.peers(), callers, server.raft, server.pool, secret=sender.secret
-        )
+        return await survey_callers(request, self.peers(), callers, server, secret=sender.secret)
 
     # -- changes -----------------------------------------------------------------------------------
 

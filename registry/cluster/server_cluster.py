@@ -47,6 +47,10 @@ from lictor.registry.server.server import Server
 from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.runtime.interfaces import Runtime
 
+from .admission.endpoint import AdmissionEndpoint
+from .admission.remote_roster import RemoteRosters
+from .admission.server_admission import ServerAdmission
+from .admission.server_secrets import ServerSecrets
 from .agent_endpoint import AgentEndpoint
 from .agent_reports import AgentReports
 from .autopilot import LEFT, ServerMember
@@ -81,6 +85,8 @@ SURVEY_INTERVAL: Final = 3.0
 NEW_LEADER: Final = "consul:new-leader"
 """The user event that names the new leader. Source: Consul."""
 
+NOT_ADMITTED: Final = "the cluster has not admitted it; its log has the command that does"
+
 LEAVE_TIMEOUT: Final = 5.0
 """Seconds that a leaving server waits for its removal from Raft. Source: Consul."""
 
@@ -100,9 +106,12 @@ class ServerCluster(Cluster):
         server: Server,
         wan: Pool | None,
         health: Callable[[], AgentHealth],
+        secrets: ServerSecrets,
+        rosters: RemoteRosters,
+        has_server_name: Callable[[str], bool],
         metrics: CollectorRegistry,
     ) -> None:
-        """``health`` is this agent's own."""
+        """``health`` is this agent's own. :class:`ServerAdmission` gets ``has_server_name``."""
         super().__init__(config, runtime, parts, wan)
         pool, identity = parts.pool, parts.identity
         self._server = server
@@ -117,7 +126,15 @@ class ServerCluster(Cluster):
         self._health = health
         assert identity.gate is not None
         self._eviction = HostEviction(server, identity.gate, lan=pool, wan=wan)
-        admits = self._eviction.records.admits
+        self._secrets = secrets
+        self._rosters = rosters
+        self._admission = ServerAdmission(
+            runtime.clock,
+            server,
+            secrets=secrets,
+            hosts=self._eviction,
+            has_server_name=has_server_name,
+        )
         self._failure_checks = FailureChecks(runtime.clock, pool, self._changed.set)
         self._reconciler = Reconciler(
             config,
@@ -126,7 +143,7 @@ class ServerCluster(Cluster):
             server,
             identity.excludes,
             failures=self._failure_checks,
-            admits=admits,
+            admits=self._belongs_in_catalog,
         )
         self._autopilot = AutopilotLoop(
             config,
@@ -134,7 +151,7 @@ class ServerCluster(Cluster):
             server=server,
             force_leave=pool.force_leave,
             on_foreign=identity.report,
-            may_join=self._eviction.may_join,
+            admission=self._admission,
             metrics=AutopilotMetrics(metrics),
         )
         self._survey = AddressSurvey(runtime.clock, pool, self._other_servers)
@@ -180,6 +197,8 @@ class ServerCluster(Cluster):
             if self._config.start_join_wan:
                 await self.federation.pool.join(self._config.start_join_wan)
             self.federation.start(give_up=give_up)
+            if self._config.acl.enabled:
+                self._begin(self._rosters.meet_datacenters())
         if self._retry_entries:
             self._begin(self._retry_join(give_up))
             if self._config.dev_join_timeout:
@@ -221,6 +240,16 @@ class ServerCluster(Cluster):
         )
         server.operations.register(operator)
         server.operations.register(agents)
+        server.operations.register(
+            AdmissionEndpoint(
+                server,
+                self._clock,
+                membership=self._membership,
+                admission=self._admission,
+                rosters=self._rosters,
+                wake_autopilot=self._changed.set,
+            )
+        )
         server.operations.register(
             HostRemovalEndpoint(
                 server, self._clock, operator=operator, eviction=self._eviction, seen=self._seen
@@ -283,6 +312,8 @@ class ServerCluster(Cluster):
     @override
     def _unready(self) -> str:
         raft = self._server.raft
+        if self._secrets.is_refused and raft.leader_id is None:
+            return NOT_ADMITTED
         state = ServerState(
             raft_id=raft.node_id,
             address=raft.address_of(raft.node_id) or "",
@@ -308,6 +339,14 @@ class ServerCluster(Cluster):
             alive = sum(each.raft_id in voters for each in self.servers())
             self._is_new_voter = alive < len(voters) == 2 * (alive - 1)
         return self._is_new_voter
+
+    def _belongs_in_catalog(self, member: PoolMember) -> bool:
+        """Programs send their tokens to the service ``consul``, so it has only admitted servers."""
+        info = self._info(member) if self._config.acl.enabled else None
+        is_outside = (
+            info is not None and info.raft_id not in self._server.raft.configuration.members
+        )
+        return not is_outside and self._eviction.records.admits(member)
 
     def _other_servers(self) -> list[PoolMember]:
         members = (self._pool.member(each.name) for each in self.servers())
@@ -416,6 +455,7 @@ class ServerCluster(Cluster):
         statuses = await self._autopilot.statuses(others)
         if self._server.known_leader or any(it.leader for it in statuses.values()):
             return None
+        await self._admission.update_members([each for each in alive if each.raft_id in statuses])
         voters = {member: it.voters or it.members for member, it in statuses.items()}
         voters[raft.node_id] = raft.configuration.all_voters
         known = {it.raft_id for it in self._seen()}

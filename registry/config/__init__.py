@@ -21,7 +21,7 @@ from .legacy import migrate
 from .ranges import within_ranges
 from .templates import InterfaceAddress, Interfaces
 from .unused_settings import unused_settings
-from .warnings import notices, open_port_warnings
+from .warnings import notices
 
 __all__ = [
     "AgentConfig",
@@ -128,7 +128,6 @@ def load(
         if config.tagged_addresses[tag] != address
     )
     warnings.extend(notices(config, is_enrolled=bool(merged) and not dev))
-    warnings.extend(open_port_warnings(config, names=names))
     return Loaded(config, tuple(warnings))
 
 

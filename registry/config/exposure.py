@@ -1,4 +1,4 @@
-"""What an agent's configuration exposes to other hosts, for its warnings and ``lictor doctor``."""
+"""What an agent's configuration exposes to other hosts, for ``lictor doctor``."""
 
 from __future__ import annotations
 
@@ -62,11 +62,11 @@ def _diverged(config: AgentConfig, disk: Disk) -> tuple[str, ...]:
 
 
 def open_port_reason(config: AgentConfig, names: Callable[[Path], Sequence[str]]) -> str:
-    """Why any host is admitted at the server port; empty if it is not.
+    """Why any host that reaches the server port can become a server; empty if it cannot.
 
     ``names`` lists a directory: a keyring in the data directory counts as a gossip key.
     """
-    if not config.server or config.tls.internal_rpc.verify_incoming:
+    if not config.server or config.acl.enabled or config.tls.internal_rpc.verify_incoming:
         return ""
     if _is_loopback(config.listeners.rpc.host):
         return ""

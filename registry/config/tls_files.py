@@ -98,6 +98,27 @@ def is_issued(chain: bytes) -> bool:
         return False  # OpenSSL loads more than this parser, but none of those is ours
 
 
+@lru_cache(maxsize=8)
+def dns_names(chain: bytes) -> frozenset[str]:
+    """The DNS names of the first certificate of ``chain``, in lower case."""
+    if not chain:
+        return frozenset()
+    from cryptography import x509  # saves 7 MB without TLS
+
+    try:
+        extensions = x509.load_pem_x509_certificates(chain)[0].extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (
+        ValueError,
+        x509.InvalidVersion,
+        x509.ExtensionNotFound,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ):
+        return frozenset()  # OpenSSL loads more than this parser
+    return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
+
+
 def _periods(files: TLSFiles) -> Iterator[tuple[str, tuple[int, int]]]:
     if is_issued(files.chain):  # the rest of its chain leads to former roots, which may expire
         yield (

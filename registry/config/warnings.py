@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from lictor.registry.compat.url import id_warning
 
 from .agent import AgentConfig
-from .exposure import open_port_reason
 from .ignored_settings import no_effect
 from .raft_timing import max_election_timeout
 from .security import ACLConfig
@@ -43,18 +41,6 @@ def notices(config: AgentConfig, *, is_enrolled: bool = False) -> Iterator[str]:
                 f'metrics, or "-{rule}" to drop them'
             )
     yield from _about_checks(config)
-
-
-def open_port_warnings(
-    config: AgentConfig, *, names: Callable[[Path], Sequence[str]]
-) -> Iterator[str]:
-    """The warning for a server with ACLs whose server port admits any host."""
-    if config.acl.enabled and (why := open_port_reason(config, names)):
-        yield (
-            f"ACLs are enabled, but the server port {config.listeners.rpc.text} is open to anyone: "
-            f"{why}. Any host that reaches it can join as a server, and read and write all data "
-            "and tokens."
-        )
 
 
 def _about_names(config: AgentConfig) -> Iterator[str]:

@@ -212,6 +212,8 @@ class Since:
     """An invitation can name services."""
     LASTING_MANUAL_IPS: Final = 13
     """A service has its manual virtual IPs also while nothing else defines the service."""
+    SERVER_KEY: Final = 14
+    """Servers prove tokens to each other, and a server key on Raft streams."""
 
 
 class NewerFormat(ValueError):

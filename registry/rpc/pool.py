@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import structlog
 
@@ -44,6 +44,9 @@ REFUTATION_TIME: Final = 3.0
 UNREACHABLE_LOG_PERIOD: Final = 15.0
 """Seconds between two lines for one server and cause. The doctor reports the third line."""
 
+ServerCheck: TypeAlias = Callable[[str, Caller], Awaitable[None]]
+"""Gets a new connection and its address before any call; raises OSError to refuse the server."""
+
 
 class RunningElsewhere(ConnectionRefusedError):
     """The server knows this host as alive at another address."""
@@ -67,11 +70,13 @@ class ConnectionPool:
         on_other_cluster: Callable[[], None] = lambda: None,
         on_refused_key: Callable[[], None] = lambda: None,
         failures: PathFailures | None = None,
+        check: ServerCheck | None = None,
     ) -> None:
         """``on_other_cluster`` is called when an address turns out to belong to another cluster.
 
         ``on_refused_key`` is called when a server does not admit this agent's key.
         """
+        self._check = check
         self._on_refused_key = on_refused_key
         self._on_other_cluster = on_other_cluster
         self._failures = failures or PathFailures(clock.now)
@@ -110,7 +115,12 @@ class ConnectionPool:
         caller = await self.connected(address)
         if caller.is_congested and isinstance(plain_call(call), Renew):
             self._renewals = self._renewals or ConnectionPool(
-                self._network, self._clock, self._handshake, self._refusals, self._preface
+                self._network,
+                self._clock,
+                self._handshake,
+                self._refusals,
+                self._preface,
+                check=self._check,
             )
             with suppress(OSError):  # the first connection still works
                 caller = await self._renewals.connected(address)
@@ -235,6 +245,12 @@ class ConnectionPool:
                 raise RunningElsewhere(detail)
             raise ConnectionRefusedError(detail) if refusal else _HandshakeTimeout(detail)
         self._refusals.forget(address)
+        if self._check is not None:
+            try:
+                await self._check(address, caller)
+            except BaseException:
+                caller.abort()
+                raise
         earlier = (*self._retired, self._callers.get(address))
         self._retired = [each for each in earlier if each is not None and each.is_open]
         self._callers[address] = caller

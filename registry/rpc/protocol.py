@@ -20,6 +20,8 @@ from lictor.registry.model.questions.base import Mode
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
 from lictor.registry.queries.evaluate import RESULTS
 
+from .secret_proofs import AdmissionCall
+
 
 class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Replicate a command through the leader."""
@@ -457,6 +459,7 @@ Call: TypeAlias = (
     | SignLeaf
     | ConfigureAuthority
     | SnapshotCall
+    | AdmissionCall
 )
 
 

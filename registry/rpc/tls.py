@@ -20,9 +20,10 @@ import structlog
 from msgspec.structs import replace
 from typing_extensions import override
 
+from lictor.raft.transport.stream import Stream
 from lictor.registry.compat.cipher_suites import SUITES
 from lictor.registry.config.security import TLSConfig, TLSDefaults
-from lictor.registry.config.tls_files import TLSFiles, tls_paths
+from lictor.registry.config.tls_files import TLSFiles, dns_names, tls_paths
 from lictor.registry.errors import InvalidConfig
 from lictor.runtime.credentials import FollowedFiles
 from lictor.runtime.interfaces import Disk
@@ -103,7 +104,8 @@ class Security:
         self.server_name = self._server_of(datacenter)
         """The name in the certificates of this datacenter's servers."""
         self._disk = disk
-        self._streams = OpenStreams(check_peer)
+        self._check_host = check_peer
+        self._streams = OpenStreams(self._check_peer)
         self._material = TLSMaterial(disk, substitute)
         self._for_hosts: ssl.SSLContext | None = None
         self._follows = False
@@ -243,16 +245,27 @@ class Security:
         return self._config.internal_rpc.verify_incoming
 
     def is_server(self, stream: ssl.SSLObject | None) -> bool:
-        """Whether the peer of ``stream`` is authorized for Raft.
-
-        Source: Consul checks the name only with ``verify_incoming`` and ``verify_server_hostname``.
-        """
+        """Whether the peer of the incoming ``stream`` is authorized for Raft."""
         rpc = self._config.internal_rpc
         if not rpc.verify_incoming:
             return True
         if _is_auto_encrypt(stream):
             return False
-        return not rpc.verify_server_hostname or ("dns", self.server_name) in peer_names(stream)
+        return self.has_server_name(stream, required=rpc.verify_server_hostname)
+
+    def has_server_name(self, stream: ssl.SSLObject | None, *, required: bool = False) -> bool:
+        """Whether the peer's certificate names a server, if it is ``required`` or ours does."""
+        is_named = stream is not None and self.server_name in dns_names(self._loaded.files[0].chain)
+        return not (required or is_named) or ("dns", self.server_name) in peer_names(stream)
+
+    def _check_peer(self, role: str, stream: SecureStream) -> None:
+        """Raise ``ssl.SSLError`` to refuse a verified peer, such as a client agent in Raft."""
+        is_raft = role == "outgoing" and isinstance(stream.get_protocol(), Stream)
+        if is_raft and not self.has_server_name(stream.get_extra_info("ssl_object")):
+            error = ssl.SSLError(ssl.SSL_ERROR_SSL, f"its certificate lacks {self.server_name}")
+            error.reason = error.args[1]
+            raise error
+        self._check_host(role, stream)
 
     def is_agent(self, stream: ssl.SSLObject | None) -> bool:
         """Whether the peer of ``stream`` is authorized for RPC."""

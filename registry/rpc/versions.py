@@ -38,6 +38,7 @@ from .protocol import (
     Write,
     plain_call,
 )
+from .secret_proofs import AdmissionCall
 
 FORMATS: Final = {
     5: 3, 6: 4, 7: 5, 8: 6, 9: 7, 10: 8, 11: 9, 12: 10, 13: 11, 14: 12, 15: 13, 16: 14,
@@ -62,6 +63,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
     7: (Subscribe,),
     10: (RelayTransfer,),
     12: (AcceptResult,),
+    16: get_args(AdmissionCall),
 }
 """The calls that each protocol version added, and the commands from before format versions."""
 

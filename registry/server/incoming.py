@@ -57,6 +57,7 @@ from lictor.registry.rpc.result_sender import (
     returned_in_parts,
     sendable,
 )
+from lictor.registry.rpc.secret_proofs import AdmissionCall
 from lictor.registry.rpc.subscriber import Watched
 
 from .datacenters import RemoteDatacenters
@@ -182,8 +183,8 @@ class IncomingRPC:
                 return await self._relay(call)
             if isinstance(call, RelayTransfer):
                 return returned(await self._remote(call.datacenter).relay_transfer(call))
-            if isinstance(call, Status | Watch | Unwatch | AcceptResult):
-                # the connection serves all but the first itself
+            if isinstance(call, Status | Watch | Unwatch | AcceptResult | AdmissionCall):
+                # all but the first are served before they get here
                 return returned(self._status(call))
             result = await self._server.execute_here(call)
             if type(result) is Settled:  # a transaction's result can hold a whole KV tree

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from lictor.raft.node.node import Node
 from lictor.registry.backend.caller_report import costliest
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.callers import Callers
@@ -14,25 +13,31 @@ from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import AuthenticatedCall, Failed, Operate, Returned
 
+from .server import Server
+
 
 async def survey_callers(
     request: ReadCallers,
     peers: list[Peer],
     callers: Callers,
-    raft: Node,
-    pool: ConnectionPool,
+    server: Server,
     *,
     secret: str | None,
 ) -> list[AgentCallers]:
     """The report of each of ``peers``; only this server's if ``request`` names a node."""
     if request.node:
         return [costliest(callers, request.limit, request.node)]
+    raft = server.raft
     own = raft.address_of(raft.node_id)
 
     async def report(peer: Peer) -> AgentCallers:
         if peer.address == own or (peer.leader and raft.is_leader):
             return costliest(callers, request.limit, peer.node)
-        return await costliest_at(pool, peer, request.limit, secret)
+        status = await server.status_of(peer.address)
+        if status is None or status.raft_id not in raft.configuration.members:
+            # another host may have its address now, and must not get the token
+            return AgentCallers(node=peer.node, seconds=0.0, callers=(), error="it is unreachable")
+        return await costliest_at(server.pool, peer, request.limit, secret)
 
     return await asyncio.gather(*map(report, sorted(peers, key=lambda each: each.node)))
 

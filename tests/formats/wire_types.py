@@ -36,9 +36,11 @@ from lictor.registry.model.operator import union
 from lictor.registry.model.records import Session
 from lictor.registry.model.replication import ConsulChanges
 from lictor.registry.model.responses import IssuedLeaf, Settled
+from lictor.registry.model.server_key import ServerKey
 from lictor.registry.queries.evaluate import RESULTS
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
+from lictor.registry.rpc.secret_proofs import SecretProofs
 from lictor.registry.snapshots.archive import Meta
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.state import snapshots
@@ -130,6 +132,8 @@ FORMATS: dict[str, Format] = {
     **{f"order-result/{tag(order)}": result(kind) for order, kind in union.RESULTS.items()},
     "consul-changes": plain(ConsulChanges),
     "result/status": result(rpc_protocol.ServerStatus),
+    "result/prove-secrets": result(SecretProofs),
+    "result/remote-servers": result(dict[int, str]),
     "result/read": result(rpc_protocol.Reading),
     "result/subscribe": result(rpc_protocol.Update),
     "result/subscribe/delta": result(rpc_protocol.Delta),
@@ -154,6 +158,7 @@ FORMATS: dict[str, Format] = {
     "file/ports": json_file(PortsFile),
     "file/token-history": json_file(History),
     "file/cluster": json_file(Affiliation, msgspec.json.encode),
+    "file/server-key": json_file(ServerKey, msgspec.json.encode),
     "file/archive-meta": json_file(Meta, msgspec.json.encode),
 }
 

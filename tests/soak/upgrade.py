@@ -6,7 +6,10 @@ are mixed, each version leads in turn, a follower of the other version is killed
 a snapshot, and every agent must serve every kind of request. At the end each server must have
 every acknowledged write, all must have the same state, and the cluster must have an ID.
 
-From the last earlier format, a second cluster holds its format, is upgraded, and goes back.
+A server is then replaced by one without a token, which the operator admits.
+
+From the last earlier format, a second cluster holds its format, is upgraded, and goes back. A third
+is upgraded without a gossip key.
 
     PYTHONPATH=tests python -m soak.upgrade
 """
@@ -180,9 +183,12 @@ def exercise(agent: Agent, name: str) -> None:
 class UpgradingCluster(ProcessCluster):
     """Three servers and some client agents, each on the release or on the working tree."""
 
-    def __init__(self, directory: Path, release: list[str], *, clients: int = 2) -> None:
+    def __init__(
+        self, directory: Path, release: list[str], *, clients: int = 2, has_gossip_key: bool = True
+    ) -> None:
+        self._settings = SETTINGS if has_gossip_key else SETTINGS | {"encrypt": ""}
         settings = directory / "settings.json"
-        settings.write_text(json.dumps(SETTINGS))
+        settings.write_text(json.dumps(self._settings))
         super().__init__(
             directory, 3, f"-config-file={settings}", clients=clients, command=release, timing=()
         )
@@ -204,6 +210,27 @@ class UpgradingCluster(ProcessCluster):
         agent.stop()
         agent.command = command or lictor_command()
         agent.launch()
+        self.wait_until_healthy()
+
+    def replace(self, old: Agent) -> None:
+        """Follow "Replacing a server by hand", with a new server that has no token."""
+        new = self.add_server("new")
+        settings = self.directory / "new.json"
+        acl = self._settings["acl"] | {"tokens": {}}
+        settings.write_text(json.dumps(self._settings | {"acl": acl}))
+        new.command, new.arguments = (
+            lictor_command(),
+            [f"-config-file={settings}", "-bootstrap-expect=0", *self.seeds],
+        )
+        new.launch()
+        advice = "lictor operator raft admit new"
+        wait_for("the refusal", lambda: advice in new.log_path.read_text(), seconds=SECONDS)
+        call(old, "PUT", "/v1/lictor/operator/raft/admit/new")
+        ready = partial(send, new, "GET", "/v1/lictor/ready")
+        wait_for("its vote", lambda: ready().status == 200, seconds=SECONDS)
+        call(old, "PUT", "/v1/agent/leave")
+        self.agents.remove(old)
+        self.servers[self.servers.index(old)] = new
         self.wait_until_healthy()
 
     def make_leader(self, server: Agent) -> None:
@@ -272,6 +299,7 @@ def roll(cluster: UpgradingCluster) -> None:
         for agent in (first_client, *cluster.servers, last_client):
             cluster.upgrade(agent)
             cluster.exercise()
+        cluster.replace(cluster.servers[0])
     assert_nothing_lost(cluster, writers)
 
 
@@ -339,6 +367,9 @@ def upgrade_from(commit: str, installed: str | None) -> None:
             (held := directory / "held").mkdir()
             with UpgradingCluster(held, release, clients=1) as cluster:
                 go_back(cluster)
+            (keyless := directory / "keyless").mkdir()
+            with UpgradingCluster(keyless, release, has_gossip_key=False) as cluster:
+                roll(cluster)
 
 
 def main() -> None:

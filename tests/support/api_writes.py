@@ -89,6 +89,7 @@ REQUESTS = [
     ("PUT /v1/snapshot", "", "$snapshot"),
     ("POST /v1/operator/raft/transfer-leader", "", None),
     ("PUT /v1/operator/raft/transfer-leader", "", None),
+    ("PUT /v1/lictor/operator/raft/admit/{name}", "s0", None),
     ("DELETE /v1/operator/raft/peer", "?address=$peer", None),
     # late, because a server without TLS cannot join Raft again after an adoption
     ("PUT /v1/lictor/hosts/adopt", "", "$adoption"),

@@ -13,7 +13,7 @@ from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.cli.console.program_name import is_called_as_consul
 from lictor.client.http.blocking import HTTPClient
-from lictor.process.errors import Failure, error_prefix
+from lictor.process.errors import Failure, UsageError, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat import durations
@@ -54,7 +54,7 @@ raft = Group(
     parent=operator,
     summary="Manage Raft peers",
     help="""
-    Lists and removes Raft peers, and transfers leadership.
+    Lists, admits and removes Raft peers, and transfers leadership.
 
     $ lictor operator raft list-peers
     $ lictor operator raft remove-peer -id=8f3e2c1a-7a0b-4c9d-9f2e-6b5d4c3b2a19
@@ -135,6 +135,34 @@ def _replication_progress(agent: HTTPClient) -> dict[str, tuple[str, str]]:
         text = "1 commit" if lag == 1 else f"{lag} commits"
         found[id_] = (str(server.last_index), "-" if id_ == state.leader else text)
     return found
+
+
+@raft.command(
+    "admit",
+    usage="[options] NAME",
+    max_args=1,
+    http=Http.SERVER,
+    summary="Admit a server that has no management token",
+)
+def admit(agent: HTTPClient, args: tuple[str, ...]) -> None:
+    """Admits a running server to a cluster with ACLs, which gives it all data.
+
+    Use it for a new server whose settings have no token with acl:write. Check
+    its address with "lictor members" first, and run this command against
+    another agent. Your token needs acl:write.
+
+    $ lictor operator raft admit server-4
+
+    A name from "lictor members -wan" admits that server's datacenter, which
+    then gets the tokens of the requests for it:
+
+    $ lictor operator raft admit server-1.dc2
+    """
+    if len(args) != 1:
+        raise UsageError("Error: expected one argument, the server's NAME")
+    with error_prefix("Error admitting the server"):
+        agent.put(f"/v1/lictor/operator/raft/admit/{args[0]}")
+    echo(f'Admitted the server "{escape(args[0])}"')
 
 
 @raft.command("remove-peer", http=Http.SERVER, summary="Remove a server from Raft's configuration")

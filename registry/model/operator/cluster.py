@@ -185,6 +185,16 @@ class RemovePeer(OperatorRequest, frozen=True, tag="RemovePeer"):
     address: str | None = None
 
 
+class AdmitServer(OperatorRequest, frozen=True, tag="AdmitServer"):
+    """Add a server that proves no token to Raft, or admit its datacenter."""
+
+    result = bool
+    since_rpc = 16
+
+    name: str
+    """Its name in the LAN pool, or for a server of another datacenter in the WAN pool."""
+
+
 class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):
     """Transfer leadership to this node ID, or to the most up-to-date server.
 

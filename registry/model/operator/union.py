@@ -8,6 +8,7 @@ from .agents import ListAgents, ReadCallers, ReadServers, ReportAgent
 from .audit import ReportAudit
 from .base import OperatorRequest
 from .cluster import (
+    AdmitServer,
     ChangeFormat,
     ChangeKeyrings,
     CheckRestore,
@@ -61,6 +62,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReadHealth
     | ReadState
     | RemovePeer
+    | AdmitServer
     | ExpelHost
     | ExpelVoter
     | TransferLeader

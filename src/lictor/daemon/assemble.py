@@ -27,6 +27,7 @@ from lictor.registry.agent.mesh.leaf_metrics import LeafMetrics
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.client.client import RemoteServers
+from lictor.registry.cluster.admission.server_roster import ServerRoster
 from lictor.registry.cluster.affiliation import AffiliationFile
 from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.cluster.pools import load_keyring
@@ -119,7 +120,7 @@ async def start_agent(
 
         log_storage = (storage or open_storage)(config)
         with listener_errors("RPC", config.listeners.rpc):
-            network = port.descriptors.network(runtime.network, Priority.RAFT)
+            network = port.for_peers(runtime, Priority.RAFT).network
             rpc = await serve_calls(config.listeners.rpc, port, network)
         config = _with_rpc_port(config, rpc.address[1])
     grpc = GRPCPorts(
@@ -132,10 +133,11 @@ async def start_agent(
         config = grpc.served(config)
         server: Server | RemoteServers
         if log_storage is None:
+            roster = ServerRoster(runtime.clock, membership.servers, port.callers)
             server = RemoteServers(
                 runtime,
                 membership.servers,
-                callers=port.callers(),
+                callers=port.callers(check=roster.check if config.acl.enabled else None),
                 hold=config.performance.rpc_hold_timeout,
                 agents=membership.size,
                 judged=config.acl.enabled,

@@ -110,7 +110,7 @@ def assemble_server(
         machine,
         runtime,
         membership=membership,
-        pool_for=port.callers,
+        pool_for=port.checked_callers,
         hold=hold,
         acl=settings,
     )

@@ -103,7 +103,7 @@ class RunningAgent:
         """Held from reading the configuration until it is applied."""
         self.port = port
         self._runtime = runtime
-        self._gossip_runtime = port.budgeted(runtime, Priority.GOSSIP)
+        self._gossip_runtime = port.for_peers(runtime, Priority.GOSSIP)
         self._telemetry = telemetry
         self._sinks = sinks
         self._monitoring = Monitoring(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -9,15 +10,17 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake
+from lictor.registry.cluster.admission.private_peers import PrivatePeersNetwork, serves_public_peers
 from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.exposure import self_check
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.membership.keyring import Keyring
 from lictor.registry.model.operator.agents import SelfCheck
+from lictor.registry.model.server_key import ServerKey
 from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer
-from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.pool import ConnectionPool, ServerCheck
 from lictor.registry.rpc.recorded_network import RecordedNetwork
 from lictor.registry.rpc.tls import Security
 from lictor.registry.rpc.tls_material import Substitute
@@ -72,6 +75,10 @@ class RPCPort:
         """Its outgoing connections use TLS, if that is configured."""
         self.keyring = keyring
         """The gossip keys; rotation changes them in place."""
+        self.server_key: Callable[[], ServerKey] = ServerKey
+        """Gives the key that a server's Raft streams prove."""
+        self.server_check: Callable[[str], ServerCheck | None] = lambda _: None
+        """Gives the check of a datacenter's servers, in a cluster with ACLs."""
         self.metrics = metrics
         self.failures = PathFailures(runtime.clock.now)
         """Those of its RPC connections in this datacenter."""
@@ -95,7 +102,18 @@ class RPCPort:
         """``runtime``, with its connections held to ``priority`` in the descriptor budget."""
         return replace(runtime, network=self.descriptors.network(runtime.network, priority))
 
-    def callers(self, datacenter: str = "") -> ConnectionPool:
+    def for_peers(self, runtime: Runtime, priority: Priority) -> Runtime:
+        """:meth:`budgeted`, for the server port and gossip."""
+        if not serves_public_peers(self._config, has_gossip_key=self.keyring is not None):
+            network = PrivatePeersNetwork(runtime.network, self._config, self._refusals)
+            runtime = replace(runtime, network=network)
+        return self.budgeted(runtime, priority)
+
+    def checked_callers(self, datacenter: str = "") -> ConnectionPool:
+        """As :meth:`callers`, but only admitted servers get a call."""
+        return self.callers(datacenter, self.server_check(datacenter))
+
+    def callers(self, datacenter: str = "", check: ServerCheck | None = None) -> ConnectionPool:
         """A connection pool for RPC to the servers of ``datacenter``, by default our own."""
         handshake, clock = self.handshake(RPC, datacenter), self.runtime.clock
         network = SecuredNetwork(self._plain, clock, partial(self._outgoing, datacenter))
@@ -107,15 +125,17 @@ class RPCPort:
             on_other_cluster=self.identity.request_recheck,
             on_refused_key=self.gate.report_refusal,
             failures=None if datacenter else self.failures,
+            check=check,
         )
 
     def recorded_callers(self, datacenter: str) -> ConnectionPool:
-        """As :meth:`callers`, but a server's key must have a record, if there are records."""
+        """As :meth:`checked_callers`, and a server's key must have a record, if there are any."""
         clock, outgoing = self.runtime.clock, partial(self._outgoing, datacenter)
         network = RecordedNetwork(
             self._plain, clock, outgoing, gate=self.gate, datacenter=datacenter
         )
-        return ConnectionPool(network, clock, self.handshake(RPC, datacenter), self._refusals)
+        handshake, check = self.handshake(RPC, datacenter), self.server_check(datacenter)
+        return ConnectionPool(network, clock, handshake, self._refusals, check=check)
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
         config = self._config
@@ -161,6 +181,7 @@ class RPCPort:
             versions=VERSIONS if purpose == RPC else RAFT_VERSIONS,
             cluster_id=lambda: self.identity.cluster_id if is_local_rpc else 0,
             address=lambda: Listen(config.advertise_lan, 0).text if self.gate.own_tag else "",
+            server_key=lambda: (self.server_key() if purpose == RAFT else ServerKey()).secrets,
         )
 
 

@@ -20,6 +20,8 @@ from lictor.raft.storage.memory import MemoryStorage
 from lictor.raft.storage.sqlite import SqliteStorage
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.backend.membership import MembershipView
+from lictor.registry.cluster.admission.remote_roster import RemoteRosters
+from lictor.registry.cluster.admission.server_secrets import ServerKeyFile, ServerSecrets
 from lictor.registry.cluster.cluster import ClusterParts
 from lictor.registry.cluster.host_records import ServerHostRecords
 from lictor.registry.cluster.peers_json import read_former_ids, recover_from_peers
@@ -33,9 +35,16 @@ from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.callee import Callee
+from lictor.registry.rpc.codec import returned
 from lictor.registry.rpc.listener import ProtocolFactory
 from lictor.registry.rpc.protocol import Call, Status
 from lictor.registry.rpc.result_sender import Served
+from lictor.registry.rpc.secret_proofs import (
+    AdmissionCall,
+    ListRemoteServers,
+    ProveSecrets,
+    StoreServerKey,
+)
 from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.runtime.admission import AdmittedConnection
 from lictor.runtime.decoding import compiled
@@ -100,6 +109,22 @@ class ServerRole:
             membership=membership,
             tune=tune,
         )
+        key_file = ServerKeyFile(config, runtime)
+        self._secrets = ServerSecrets(
+            config, runtime, self.server, key_file=key_file, tokens=tokens
+        )
+        self._rosters = RemoteRosters(
+            config,
+            runtime,
+            self.server,
+            membership=membership,
+            secrets=self._secrets,
+            new_pool=port.callers,
+            checked_pool=port.checked_callers,
+        )
+        port.server_key = lambda: key_file.key
+        if config.acl.enabled:
+            port.server_check = lambda datacenter: self._rosters.of(datacenter).check
 
     async def start(self) -> None:
         """Apply a peers.json if the data directory has one, start Raft, and accept RPC.
@@ -125,6 +150,10 @@ class ServerRole:
         except OriginalIsRunning as error:
             await record_copy(config, self._runtime, self.server.raft.moved_from)
             raise OriginalIsRunning(copy_refusal(config, self._runtime) or str(error)) from error
+        if not (self.server.raft.last_index or self.server.raft.is_recovering):
+            self._secrets.key_file.allow_any_cluster()
+        if config.acl.enabled:
+            self._rosters.load()
         await self.former_address.start(self.server.raft)
         records = ServerHostRecords(self.server, self._runtime.clock, config.datacenter)
         self._port.gate.records = records
@@ -152,13 +181,31 @@ class ServerRole:
         """Other servers must ask for the status to form the cluster. It has no data to give yet."""
 
         async def handle(call: Call) -> Served:
-            if isinstance(call, Status):
-                return await self.server.rpc.handle(call)
+            if isinstance(call, Status | AdmissionCall):
+                return await self._handle(call)
             raise NoLeader(phrases.NO_LEADER)
 
         callee = Callee(handle, self._port.handshake(RPC), arrival)
         self._status_callees[callee] = None
         return callee
+
+    async def _handle(self, call: Call) -> Served:
+        if isinstance(call, ProveSecrets):
+            return returned(self._secrets.answer(call))
+        if isinstance(call, StoreServerKey):
+            self._secrets.accept_key(call)
+            return returned(None)
+        if isinstance(call, ListRemoteServers):
+            return returned(self._rosters.known(call.datacenter))
+        return await self.server.rpc.handle(call)
+
+    def _has_server_name(self, address: str) -> bool:
+        """Whether the server at ``address``, which has just answered, may take part in Raft."""
+        caller = self.server.pool.open_caller(address)
+        stream = (
+            caller.transport.get_extra_info("ssl_object") if caller and caller.transport else None
+        )
+        return self._port.security.has_server_name(stream)
 
     def build_cluster(
         self, parts: ClusterParts, wan: Pool | None, health: Callable[[], AgentHealth]
@@ -172,6 +219,9 @@ class ServerRole:
             server=server,
             wan=wan,
             health=health,
+            secrets=self._secrets,
+            rosters=self._rosters,
+            has_server_name=self._has_server_name,
             metrics=metrics,
         )
         FederationMetrics(
@@ -209,7 +259,7 @@ class ServerRole:
         begin = limited(server.rpc.begin, port.limiter, is_leader=lambda: server.raft.is_leader)
 
         def calls(arrival: AdmittedConnection) -> Callee:
-            callee = Callee(server.rpc.handle, handshake, arrival, server, begin)
+            callee = Callee(self._handle, handshake, arrival, server, begin)
             self._callees[callee] = None
             return callee
 

@@ -39,7 +39,7 @@ class Reason(StrEnum):
     WRONG_IDENTITY = "stranger"
     """The certificate does not allow this use. The value is a released metric label."""
     KEY = "key"
-    """No proof of the gossip key."""
+    """No proof of the gossip key, or of the server key."""
     VERSION = "version"
     """No version in common."""
     CLUSTER = "cluster"

@@ -164,6 +164,7 @@ COMMANDS = f"""
     leave
     reload
     operator raft list-peers
+    operator raft admit gone
     operator raft remove-peer -id=gone
     operator raft transfer-leader
     operator autopilot get-config

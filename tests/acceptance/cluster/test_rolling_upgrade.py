@@ -24,7 +24,7 @@ def command_of(commit, tmp_path):
 @pytest.mark.needs_history
 def test_a_rolling_upgrade_loses_no_write(tmp_path):
     release = command_of(RELEASES[-1], tmp_path)
-    with UpgradingCluster(tmp_path, release, clients=1) as cluster:
+    with UpgradingCluster(tmp_path, release, clients=1, has_gossip_key=False) as cluster:
         cluster.launch()
         cluster.wait_until_healthy()
         first, *others = cluster.servers
@@ -33,6 +33,7 @@ def test_a_rolling_upgrade_loses_no_write(tmp_path):
             cluster.exercise(snapshots=False)
             for agent in (*others, *cluster.clients):
                 cluster.upgrade(agent)
+            cluster.replace(first)
         assert_nothing_lost(cluster, writers)
 
 

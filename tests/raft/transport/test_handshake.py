@@ -8,7 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.raft_cluster import StaticKeyring
 
-from lictor.raft.transport.frames import Challenge, Hello, Proof, Refused, SnapshotChunk, Welcome
+from lictor.raft.transport.frames import (
+    Challenge,
+    Hello,
+    KeyWelcome,
+    Proof,
+    Refused,
+    SnapshotChunk,
+    Welcome,
+)
 from lictor.raft.transport.handshake import Handshake, Rejected, Versions
 from lictor.runtime.rejections import Reason
 
@@ -204,3 +212,28 @@ def test_cluster_ids_are_compared_once_both_are_known(ours, is_refused):
     known[0] = ours
     with pytest.raises(Rejected) if is_refused else nullcontext():
         accepting.check_cluster()
+
+
+@pytest.mark.parametrize("gossip_keys", [(), (OLD,)])
+@given(*[st.lists(st.sampled_from(["", "a", "b"]), min_size=1, unique=True)] * 2)
+def test_each_side_that_requires_the_server_key_gets_proof_of_a_shared_secret(
+    gossip_keys, opener, acceptor
+):
+    opens = make_handshake(*gossip_keys, server_key=lambda: opener)
+    accepts = make_handshake(*gossip_keys, seed=2, server_key=lambda: acceptor)
+    if set(opener) & set(acceptor):
+        assert meet(opens, accepts) == 1
+    else:
+        assert refused(opens, accepts) is Reason.KEY
+
+
+def test_a_proof_of_the_server_key_is_neither_replayed_nor_reflected():
+    member = make_handshake(server_key=lambda: ["a"])
+    opening, first, second = member.open(sender=1, to=2), member.accept(2), member.accept(2)
+    proof = opening.answer(first.answer(opening.hello))
+    second.answer(opening.hello)
+    with pytest.raises(Rejected):
+        second.answer(proof)
+    with pytest.raises(Rejected):
+        opening.answer(KeyWelcome(1, proof.proofs))
+    assert opening.answer(first.answer(proof)) is None

@@ -1,10 +1,13 @@
-"""The warning about an open server port, and the settings of the rate limits."""
+"""What the doctor learns of an open server port, and the settings of the rate limits."""
 
 from __future__ import annotations
+
+import os
 
 import pytest
 
 from lictor.daemon.host_env import load_on_host
+from lictor.registry.config.exposure import open_port_reason
 from lictor.registry.errors import InvalidConfig
 
 KEY = 'encrypt = "3lg9DxVfKNzI8O+IQ5Ek+Q=="'
@@ -16,9 +19,13 @@ acl { enabled = true default_policy = "deny" }
 """
 
 
-def warnings(directory, *fragments):
+def load(directory, *fragments):
     given = [f'data_dir = "{directory}"', SERVER, *fragments]
-    return load_on_host(paths=[], fragments=given).warnings
+    return load_on_host(paths=[], fragments=given)
+
+
+def warnings(directory, *fragments):
+    return load(directory, *fragments).warnings
 
 
 @pytest.mark.parametrize(
@@ -36,15 +43,15 @@ def warnings(directory, *fragments):
         ("verify_incoming = true", False, None),
         ('bind_addr = "127.0.0.2"', False, None),
         ("server = false", False, None),
-        ("acl { enabled = false }", False, None),
+        ("acl { enabled = true }", False, None),
     ],
 )
-def test_a_server_with_acls_warns_of_an_open_server_port(tmp_path, fragment, has_keyring, reason):
+def test_a_server_port_is_open_without_acls_a_key_or_tls(tmp_path, fragment, has_keyring, reason):
     if has_keyring:
         (tmp_path / "serf").mkdir()
         (tmp_path / "serf" / "local.keyring").write_text("[]")
-    found = [each for each in warnings(tmp_path, fragment) if "open to anyone" in each]
-    assert [reason in each for each in found] == ([True] if reason else [])
+    found = open_port_reason(load(tmp_path, "acl { enabled = false }", fragment).config, os.listdir)
+    assert reason in found if reason else not found
 
 
 def test_rate_limits_do_not_warn_as_unimplemented(tmp_path):

@@ -397,7 +397,7 @@ REASONS = {
         /debug/pprof/{profile} /v1/agent/self /v1/agent/version /v1/agent/host /v1/agent/metrics
         /v1/agent/metrics/stream /v1/agent/monitor /v1/agent/join/{address} /v1/agent/reload
         /v1/agent/force-leave/{node} /v1/agent/leave /v1/lictor/version /v1/lictor/top
-        /v1/lictor/ready
+        /v1/lictor/ready /v1/lictor/operator/raft/admit/{name}
         /v1/operator/keyring /v1/operator/raft/transfer-leader /v1/operator/raft/peer
         /v1/operator/raft/configuration /v1/operator/autopilot/health /v1/operator/autopilot/state
         /v1/acl/replication /v1/lictor/federation /v1/lictor/datacenters

@@ -175,9 +175,9 @@ def leave(side: Side | None = None) -> None:
     _agent(side).request("PUT", "/v1/agent/leave", timeout=LEAVE_TIMEOUT)
 
 
-def is_voter(node: str) -> bool:
-    """Whether ``node`` votes in the cluster of this host's agent."""
-    servers = _agent().get("/v1/operator/raft/configuration").value()["Servers"]
+def is_voter(node: str, side: Side | None = None) -> bool:
+    """Whether ``node`` votes in the cluster of this host's agent, or of the server ``side``."""
+    servers = _agent(side).get("/v1/operator/raft/configuration").value()["Servers"]
     return any(it["Node"] == node and it["Voter"] for it in servers)
 
 
@@ -196,6 +196,15 @@ def await_voter(
         retry(check, monotonic() + timeout)
     except AgentError as error:
         raise system.unit_failure(f"Error: {node} has no vote: {error}", unit) from error
+
+
+def admit(node: str, side: Side, unit: str, timeout: float) -> None:
+    """Have the cluster of the server ``side`` admit ``node``, which has started as ``unit``."""
+    path = f"/v1/lictor/operator/raft/admit/{node}"
+    try:
+        retry(lambda limit: _agent(side).request("PUT", path, timeout=limit), monotonic() + timeout)
+    except AgentError as error:
+        raise system.unit_failure(f"Error: {node} is not admitted: {error}", unit) from error
 
 
 def await_answer(unit: str, timeout: float, side: Side | None = None) -> None:

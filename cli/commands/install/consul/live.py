@@ -155,8 +155,14 @@ def next_steps(split: Split | None) -> list[str]:
 def plan_merge(split: Split) -> Iterator[Change]:
     """The changes after the finish: the swapped agent becomes the host's server."""
     if LICTOR in _sides(split):
-        if not cluster.is_voter(split.node):
+        # until it is admitted, the agent reaches no leader
+        side = LICTOR if system.unit_state(LICTOR.unit).has_process else None
+        if not cluster.is_voter(split.node, side):
             yield systemctl("restart", "--job-mode=ignore-dependencies", AGENT_UNIT)
+            if split.token:
+                yield Call(
+                    f"Admit {split.node}", partial(cluster.admit, split.node, LICTOR, AGENT_UNIT)
+                )
             yield _await_voter(split.node, AGENT_UNIT)  # I1
         yield from _remove_side(LICTOR, leaves=True)
         yield Remove(LICTOR.data_dir)

@@ -23,8 +23,10 @@ from lictor.registry.http.routing.route_options import (
     VALIDATES_OPTIONS,
 )
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.limits import input_limits
 from lictor.registry.model.commands.cluster import SetAutopilot
 from lictor.registry.model.operator.cluster import (
+    AdmitServer,
     HealthReport,
     ListPeers,
     Peers,
@@ -107,6 +109,22 @@ async def remove_raft_peer(request: Request) -> Reply[Empty]:
         raise bad_request("?id and ?address exclude each other; keep one")
     check_datacenter(query, request.config.datacenter)
     await request.server.operate(RemovePeer(**given))
+    return Reply()
+
+
+@route(
+    "PUT",
+    "/v1/lictor/operator/raft/admit/{name}",
+    acl="acl:write",
+    since="lictor",
+    rate_limited=False,
+)
+async def admit_server(request: Request) -> Reply[Empty]:
+    """Admit a server that proves no token, or by its name in the WAN pool its datacenter."""
+    name = request.required("name the server to admit")
+    input_limits.NAME.check(len(name), "name")
+    check_datacenter(request.query, request.config.datacenter)
+    await request.server.operate(AdmitServer(name))
     return Reply()
 
 

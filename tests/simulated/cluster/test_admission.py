@@ -1,0 +1,399 @@
+"""With ACLs, only a server that the cluster has admitted gets the log, a vote or a token."""
+
+import asyncio
+import json
+import time
+from pathlib import Path
+
+import pytest
+import trustme
+from structlog.testing import capture_logs
+from support.polling import eventually
+from support.simulated_acl import ROOT
+from support.simulated_cluster import simulated
+
+from lictor.raft.transport.dialer import Dialer, Found
+from lictor.raft.transport.handshake import Handshake
+from lictor.registry.cluster import tags
+from lictor.registry.model.server_key import ServerKey
+from lictor.registry.model.server_tags import CLUSTER_ID
+from lictor.registry.rpc.protocol import Failed
+from lictor.registry.rpc.secret_proofs import ProveSecrets, StoreServerKey, prove
+from lictor.runtime.rejections import Rejections
+
+pytestmark = pytest.mark.slow
+
+MANAGEMENT = "acl.tokens.initial_management"
+DENY = {"acl.enabled": True, "acl.default_policy": "deny"}
+SECURED = DENY | {MANAGEMENT: ROOT, "autopilot.cleanup_dead_servers": False}
+NO_TOKEN = {MANAGEMENT: None, "bootstrap_expect": None}
+NO_ACLS = NO_TOKEN | dict.fromkeys(DENY)
+GOSSIP_KEY = "3lg9DxVfKNzI8O+IQ5Ek+Q=="
+KEY_FILE = Path("/data/server-key.json")
+SETTLE = 15.0
+
+
+def raft_of(cluster, name):
+    return cluster.servers[name].raft
+
+
+def key_of(cluster, name):
+    return cluster.agents[name].port.server_key()
+
+
+async def is_member(cluster, name):
+    members = raft_of(cluster, await cluster.leader()).configuration.members
+    return raft_of(cluster, name).node_id in members
+
+
+async def assert_stays_out(cluster, name):
+    await asyncio.sleep(SETTLE)
+    assert not await is_member(cluster, name)
+    assert (raft_of(cluster, name).last_index, key_of(cluster, name)) == (0, ServerKey())
+    assert not await cluster.is_ready(name)
+
+
+async def until_one_key(cluster, *names):
+    def agree():
+        keys = {key_of(cluster, name) for name in names or cluster.servers}
+        return len(keys) == 1 and [bool(each) for each in keys.pop().secrets] == [True]
+
+    await eventually(agree)
+    return key_of(cluster, (names or list(cluster.servers))[0])
+
+
+async def admit(cluster, name, token=ROOT, at="s0"):
+    return await cluster.status(at, "PUT", f"/v1/lictor/operator/raft/admit/{name}", token=token)
+
+
+def record_calls(agent, monkeypatch):
+    """The calls that reach a server from now on, on new connections."""
+    calls, serve = [], agent.server.rpc._dispatch
+    monkeypatch.setattr(
+        agent.server.rpc, "_dispatch", lambda call: calls.append(call) or serve(call)
+    )
+    monkeypatch.setattr(agent.server.rpc, "_begin_read", lambda *_: False)
+    return calls
+
+
+def secrets_in(calls):
+    calls = [getattr(call, "call", call) if not hasattr(call, "secret") else call for call in calls]
+    return {call.secret for call in calls if getattr(call, "secret", "")}
+
+
+@pytest.mark.parametrize("encrypt", [None, GOSSIP_KEY])
+@pytest.mark.parametrize("settings", [NO_ACLS, NO_TOKEN, NO_TOKEN | {MANAGEMENT: "another"}])
+@simulated()
+async def test_a_server_without_a_valid_token_gets_nothing(cluster, encrypt, settings):
+    await cluster.form(1, **SECURED, encrypt=encrypt)
+    with capture_logs() as logs:
+        await cluster.start("x", **settings)
+        await assert_stays_out(cluster, "x")
+    assert any("lictor operator raft admit x" in line.get("fix", "") for line in logs)
+    listed = await cluster.manage("GET", "/v1/catalog/service/consul")
+    assert [each["Node"] for each in listed] == ["s0"]
+    cluster.crash("x")
+    assert await cluster.writes("s0", token=ROOT)
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_admitted"),
+    [('acl = "write"', True), ('acl = "read" operator = "write"', False), (None, False)],
+)
+@simulated(1, **SECURED)
+async def test_an_agent_token_admits_if_it_may_write_acls_now(cluster, rules, is_admitted):
+    token = await cluster.create_token(rules or 'acl = "write"')
+    if rules is None:
+        await cluster.revoke_token(token)
+    await cluster.start("x", **NO_TOKEN, **{"acl.tokens.agent": token})
+    await (cluster.until_voters(2) if is_admitted else assert_stays_out(cluster, "x"))
+
+
+@simulated(1, **SECURED)
+async def test_an_operator_admits_the_server_that_has_the_name_now(cluster):
+    operator = await cluster.create_token('operator = "write"')
+    await cluster.start("x", **NO_TOKEN, read_replica=True)
+    await assert_stays_out(cluster, "x")
+    assert await admit(cluster, "x", token=operator) == 403
+    assert await admit(cluster, "y") == 404
+    assert await admit(cluster, "x") == 200
+    assert await is_member(cluster, "x")
+    await cluster.until_ready()
+    cluster.wipe("x")
+    await cluster.start("x", **NO_TOKEN, read_replica=True)
+    await assert_stays_out(cluster, "x")
+
+
+@simulated(1, **DENY)
+async def test_any_server_is_admitted_until_the_acl_bootstrap(cluster):
+    await cluster.start("early", bootstrap_expect=None)
+    await cluster.until_voters(2)
+    await cluster.call("s0", "PUT", "/v1/acl/bootstrap")
+    await until_one_key(cluster)
+    await cluster.start("late", bootstrap_expect=None)
+    await assert_stays_out(cluster, "late")
+
+
+@simulated(3, **SECURED)
+async def test_a_server_at_a_dead_members_address_replaces_nothing(cluster):
+    await until_one_key(cluster)
+    members = raft_of(cluster, "s0").configuration.members
+    cluster.wipe("s2")
+    await cluster.start("s2", **NO_TOKEN)
+    await assert_stays_out(cluster, "s2")
+    assert raft_of(cluster, "s0").configuration.members == members
+
+
+@simulated(1, **SECURED)
+async def test_a_raft_stream_needs_the_server_key(cluster, world):
+    key, runtime = await until_one_key(cluster), world.host("x").runtime
+    raft = raft_of(cluster, "s0")
+
+    async def probe(*secrets):
+        handshake = Handshake(
+            purpose="raft", cluster="dc1", rng=runtime.rng, server_key=lambda: secrets
+        )
+        dialer = Dialer(runtime, handshake, Rejections(runtime.clock), {})
+        return await dialer.probe(raft.node_id, raft.address_of(raft.node_id), "elsewhere:1")
+
+    assert await probe(*key.secrets) is Found.MEMBER
+    assert await probe("") is await probe("guess") is Found.REFUSAL
+
+
+@simulated(1, **SECURED)
+async def test_a_member_takes_no_key_from_a_peer_and_proves_nothing_for_another_address(cluster):
+    key, address = await until_one_key(cluster), cluster.servers["s0"].leader_address
+    pool = (await cluster.start_client()).port.callers()
+    forged = ServerKey(("forged",), generation=99)
+    for call in (StoreServerKey(forged, prove("", forged)), ProveSecrets("n", "10.9.9.9:8300")):
+        assert isinstance(await pool.call(address, call), Failed)
+    await pool.close()
+    assert key_of(cluster, "s0") == key
+
+
+@simulated(3, **SECURED)
+async def test_the_key_is_replaced_when_a_server_has_left_and_its_data_admits_it_again(cluster):
+    first = await until_one_key(cluster)
+    await cluster.agents["s2"].leave()
+    await cluster.stop("s2")
+    await eventually(lambda: set(key_of(cluster, "s0").secrets).isdisjoint(first.secrets))
+    await cluster.start("s2", **NO_TOKEN)
+    await cluster.until_voters(3)
+    await until_one_key(cluster)
+    await cluster.until_ready()
+
+
+@pytest.mark.parametrize("seed", range(3))
+@simulated(3, **SECURED)
+async def test_crashes_while_the_key_changes_split_no_cluster(cluster, world, seed):
+    rng = world.child_rng("crashes")
+    for number in range(3):
+        await cluster.start(extra := f"x{number}", bootstrap_expect=None, read_replica=True)
+        await eventually(lambda extra=extra: is_member(cluster, extra))
+        await cluster.agents[extra].leave()
+        await cluster.stop(extra)
+        await asyncio.sleep(rng.uniform(0, 0.02))
+        cluster.crash(down := await cluster.leader())
+        await cluster.restart(rng.choice(list(cluster.servers)))
+        await eventually(lambda: cluster.writes(next(iter(cluster.servers)), token=ROOT))
+        await cluster.start(down)
+    await until_one_key(cluster)
+
+
+@pytest.mark.parametrize("content", [None, b"damaged"])
+@simulated(3, **SECURED)
+async def test_a_member_that_has_lost_the_key_gets_it_even_without_a_leader(
+    cluster, world, content
+):
+    await until_one_key(cluster)
+    await cluster.stop("s1")
+    await cluster.stop("s2")
+    await cluster.restart("s0")
+    disk = world.host("s1").disk
+    disk.remove(KEY_FILE) if content is None else disk.write_atomic(KEY_FILE, content)
+    await cluster.start("s1", **NO_TOKEN)
+    await eventually(lambda: cluster.writes("s1", token=ROOT))
+
+
+@simulated(3, **SECURED)
+async def test_a_restore_and_a_recovery_lock_no_server_out(cluster, world):
+    archive = await cluster.snapshot("s0", token=ROOT)
+    await until_one_key(cluster)
+    cluster.crash("s2")
+    await eventually(lambda: cluster.writes("s0", token=ROOT))
+    await cluster.manage("PUT", "/v1/snapshot", archive)
+    await cluster.start("s2", **NO_TOKEN)
+    await cluster.until_ready()
+    peers = [
+        raft_of(cluster, "s0").address_of(raft_of(cluster, name).node_id) for name in ("s0", "s1")
+    ]
+    cluster.crash("s0", "s1")
+    cluster.wipe("s2")
+    for name in ("s0", "s1"):
+        world.host(name).disk.write_atomic(
+            Path("/data/raft/peers.json"), json.dumps(peers).encode()
+        )
+        await cluster.start(name, **NO_TOKEN)
+    await cluster.until_voters(2)
+    await cluster.start("s2")
+    await cluster.until_voters(3)
+
+
+@simulated(3, **SECURED)
+async def test_servers_that_kept_only_their_key_files_form_a_new_cluster(cluster, world):
+    await until_one_key(cluster)
+    kept = world.host("s0").disk.read(KEY_FILE)
+    cluster.wipe(*cluster.names)
+    world.host("s0").disk.write_atomic(KEY_FILE, kept)
+    await cluster.form(3)
+    await until_one_key(cluster)
+
+
+@simulated()
+async def test_a_held_cluster_admits_by_token_and_gets_its_key_when_all_are_back(
+    cluster, monkeypatch
+):
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 13)
+        await cluster.form(3, **SECURED)
+    await cluster.manage("PUT", "/v1/lictor/operator/format", {"Hold": True})
+    cluster.crash("s2")
+    for name in ("s0", "s1"):
+        await cluster.restart(name)
+    await cluster.start("x", **NO_TOKEN)
+    await cluster.start("s3", bootstrap_expect=None)
+    await assert_stays_out(cluster, "x")
+    assert await is_member(cluster, "s3")
+    await cluster.stop("x")
+    await cluster.start("s2", **NO_TOKEN)
+    await cluster.until_ready()
+    assert key_of(cluster, "s0") == ServerKey()
+    await cluster.manage("PUT", "/v1/lictor/operator/format", {"Hold": False})
+    await until_one_key(cluster)
+
+
+@pytest.mark.parametrize("client_is_first", [True, False])
+@simulated(1, **SECURED)
+async def test_a_client_agent_sends_no_token_to_a_server_that_only_claims_to_belong(
+    cluster, monkeypatch, client_is_first
+):
+    if client_is_first:
+        await cluster.start_client()
+        await eventually(lambda: cluster.writes("c", token=ROOT))
+    impostor = await cluster.start("x", **NO_TOKEN)
+    calls = record_calls(impostor, monkeypatch)
+    cluster_id = cluster.agents["s0"].cluster.pool.tags[CLUSTER_ID]
+    monkeypatch.setattr(
+        impostor.port.identity, "tagged", lambda tags: {**tags, CLUSTER_ID: cluster_id}
+    )
+    await asyncio.sleep(5)
+    if not client_is_first:
+        await cluster.start_client()
+    await eventually(lambda: len(cluster.agents["c"].servers()) == 2)
+    await eventually(lambda: cluster.writes("c", token=ROOT))
+    cluster.crash("s0")
+    for _ in range(3):
+        assert not await cluster.writes("c", token=ROOT)
+    assert calls
+    assert secrets_in(calls) == set()
+
+
+async def reads_in(cluster, datacenter, at="s0"):
+    return await cluster.status(at, "GET", f"/v1/kv/none?dc={datacenter}", token=ROOT) == 404
+
+
+async def add_secondary(cluster, name="far", datacenter="dc2"):
+    token = await cluster.create_token('acl = "write"')
+    settings = {MANAGEMENT: None, "acl.tokens.replication": token, "primary_datacenter": "dc1"}
+    await cluster.add_datacenter(name, datacenter, **settings)
+    await eventually(lambda: reads_in(cluster, datacenter))
+
+
+@pytest.mark.parametrize(("datacenter", "is_up"), [("dc2", True), ("dc2", False), ("dc9", True)])
+@simulated(1, **SECURED)
+async def test_no_token_goes_to_a_server_that_only_joins_the_wan(
+    cluster, monkeypatch, datacenter, is_up
+):
+    await add_secondary(cluster)
+    if not is_up:
+        cluster.crash("far")
+    await cluster.add_datacenter("x", datacenter, **{MANAGEMENT: None} | dict.fromkeys(DENY))
+    calls = record_calls(cluster.agents["x"], monkeypatch)
+    for _ in range(5):
+        await cluster.restart("s0")
+        await asyncio.sleep(SETTLE)
+        assert await reads_in(cluster, datacenter) == (datacenter == "dc2" and is_up)
+        await cluster.get("s0", "/v1/lictor/doctor", token=ROOT)
+    assert calls
+    assert secrets_in(calls) == set()
+
+
+@simulated(3, **SECURED)
+async def test_an_operator_admits_a_datacenter_for_all_servers(cluster):
+    await cluster.add_datacenter(**{MANAGEMENT: None, "primary_datacenter": "dc1"})
+    await asyncio.sleep(SETTLE)
+    assert not await reads_in(cluster, "dc2")
+    assert await admit(cluster, "far.dc2") == 200
+    for name in cluster.names:
+        assert await reads_in(cluster, "dc2", at=name)
+
+
+@simulated(1, **SECURED)
+async def test_the_primary_vouches_for_its_secondaries_to_each_other(cluster):
+    await add_secondary(cluster)
+    await add_secondary(cluster, "third", "dc3")
+    await eventually(lambda: reads_in(cluster, "dc2", at="third"))
+
+
+@pytest.mark.parametrize(("has_name", "is_admitted"), [(True, False), (False, True)])
+@simulated()
+async def test_a_clients_certificate_joins_no_raft_whose_servers_are_named(
+    cluster, tmp_path, monkeypatch, has_name, is_admitted
+):
+    # OpenSSL checks lifetimes by the real clock.
+    monkeypatch.setattr("lictor.raft.simulation.world.EPOCH", time.time() - 600)  # noqa: TID251
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    cluster.expect(1)
+    for host, name in (("s0", "server" if has_name else "agent"), ("x", "client")):
+        pem = tmp_path / f"{host}.pem"
+        authority.issue_cert(f"{name}.dc1.consul").private_key_and_cert_chain_pem.write_to_path(pem)
+        cluster.install(host, tmp_path.iterdir())
+        tls = {"ca_file": str(tmp_path / "ca.pem"), "cert_file": str(pem), "key_file": str(pem)}
+        tls |= {"verify_incoming": True, "verify_outgoing": True}
+        settings = {f"tls.defaults.{name}": value for name, value in tls.items()}
+        await cluster.start(host, **settings, bootstrap_expect=1 if host == "s0" else None)
+    await (cluster.until_voters(2) if is_admitted else assert_stays_out(cluster, "x"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_served"),
+    [
+        ({}, False),
+        ({"bind_addr": "0.0.0.0", "advertise_addr": "10.0.0.1"}, False),
+        ({"encrypt": GOSSIP_KEY}, True),
+        ({"advertise_addr_wan": "11.0.0.1"}, True),
+        ({"serf_lan_allowed_cidrs": ["10.0.0.0/8", "11.0.0.0/24"]}, True),
+    ],
+)
+@simulated()
+async def test_a_cluster_without_credentials_serves_only_public_addresses_that_are_named(
+    cluster, world, settings, is_served
+):
+    await cluster.form(1, **settings)
+    world.readdress(world.host("x"), "11.0.0.2")
+    await cluster.start(
+        "x",
+        bootstrap_expect=None,
+        bind_addr="11.0.0.2",
+        advertise_addr=None,
+        advertise_addr_wan=None,
+    )
+    if is_served:
+        await cluster.until_voters(2)
+        return
+    await assert_stays_out(cluster, "x")
+    assert len(await cluster.get("s0", "/v1/agent/members")) == 1
+    pool = cluster.agents["x"].server.pool
+    with pytest.raises(OSError):  # noqa: PT011 - the connection is reset, whenever that shows
+        await pool.connected(cluster.servers["s0"].leader_address)
