@@ -232,7 +232,7 @@ def test_both_directions_add_and_remove_without_acls(world):
 
 def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):
     register_external(world.admin, "web")
-    world.start(k8s_write_namespace="other")
+    world.start(k8s_write_namespace="other", allow_shared_name=("web",))
     wait_for("both instances", lambda: len(instances(world.admin, "web")) == 2)
     register_external(world.admin, "db")
     world.expect_names("db", "web")
