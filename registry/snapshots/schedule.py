@@ -147,10 +147,10 @@ class SnapshotScheduler:
 
     async def _find_newest(self) -> None:
         # A file under a former ID may have a higher index, and would hide the need for a new one.
-        own = msgspec.structs.replace(self._cluster().identity, former_cluster_ids={})
+        present = msgspec.structs.replace(self._cluster().identity, former_cluster_ids={})
         newest, self._regular_at = None, 0.0
         for at, name in reversed(await self._files()):
-            if (meta := await self._meta(name)) and is_same_cluster(meta, own):
+            if (meta := await self._meta(name)) and is_same_cluster(meta, present):
                 newest = newest or (at, meta.index)
                 if self._schedule.directory / name != self._extra:
                     self._regular_at = at

@@ -42,8 +42,8 @@ def closes_port(service: Mapping[str, Any], values: Mapping[str, Any]) -> bool:
         raise Failure("Error: -public and -close-port exclude each other")
     if values["public"]:
         return False
-    own = program_address(service)
-    has_port = bool(own.port) if own else values["port"] == AUTO
+    address = program_address(service)
+    has_port = bool(address.port) if address else values["port"] == AUTO
     # Under an old unit only -rules-only has the capability, and its rules would refuse the run.
     is_default = has_port and is_in_mesh(service, values) and not has_old_unit()
     return bool(values["close_port"]) or is_default
@@ -51,13 +51,13 @@ def closes_port(service: Mapping[str, Any], values: Mapping[str, Any]) -> bool:
 
 def check_inbound(service: Mapping[str, Any], values: Mapping[str, Any], *, is_auto: bool) -> None:
     """Raise Failure if these flags cannot work for ``service``."""
-    own, protocol = program_address(service), values["protocol"]
-    if (protocol or values["close_port"] or values["public"]) and not (own or is_auto):
+    address, protocol = program_address(service), values["protocol"]
+    if (protocol or values["close_port"] or values["public"]) and not (address or is_auto):
         raise Failure("Error: nothing calls a job; -protocol, -public and -close-port need -port")
     defined = (proxy_of(service).get("Config") or {}).get("protocol")
     if protocol and defined and str(defined).lower() != protocol:
         raise Failure(f"Error: -protocol={protocol} differs from {defined} in the definition")
-    if values["close_port"] and own and own.path:
+    if values["close_port"] and address and address.path:
         raise Failure("Error: -close-port needs a port; file permissions protect a Unix socket")
 
 
@@ -68,8 +68,8 @@ def settle_firewall(
 
     Raises Failure if that ``is_required`` and impossible. Most runs lack the privilege.
     """
-    own = program_address(service)
-    port = own.port if own and own.port < 65536 and is_own_host(own.host) else 0
+    address = program_address(service)
+    port = address.port if address and address.port < 65536 and is_own_host(address.host) else 0
     if not (port or args):
         if is_required:
             raise Failure("Error: -rules-only needs the -port of a program on this host")

@@ -68,11 +68,15 @@ class Upstreams:
         except PermissionDenied:
             return True
         rules = matches.get(target) or []
-        deciding = next((it for it in rules if it["SourceName"] in {self._service, "*"}), None)
+        deciding = next(
+            (rule for rule in rules if rule["SourceName"] in {self._service, "*"}), None
+        )
         if deciding and deciding.get("Action") == "deny":
             return False
         # with either, it depends on the request
-        return bool(deciding and deciding.get("Permissions")) or any(it.get("JWT") for it in rules)
+        return bool(deciding and deciding.get("Permissions")) or any(
+            rule.get("JWT") for rule in rules
+        )
 
     async def _waits_for_us(self, upstream: Upstream) -> bool:
         """Whether ``upstream`` leads back to our service, through services that are all down."""

@@ -145,12 +145,16 @@ def _unknown(
 
     There are none while no service is registered, as when the intentions are written first.
     """
-    has_services = any(it.service.name != CONSUL_SERVICE for it in usage.instances)
+    has_services = any(instance.service.name != CONSUL_SERVICE for instance in usage.instances)
     if not has_services or not acl.allows_all("node", "", "read"):
         return ()
     known = usage.service_names()
     destinations = {name.lower() for name in known}
-    kept = {(it.name.lower(), each.name): each for it in others for each in metered(it.sources)}
+    kept = {
+        (entry.name.lower(), source.name): source
+        for entry in others
+        for source in metered(entry.sources)
+    }
     names: set[str] = set()
     for entry in entries:
         for source in metered(entry.sources):

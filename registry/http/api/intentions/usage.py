@@ -63,7 +63,7 @@ class Usage:
     def service_names(self) -> set[str]:
         """The services that are registered, have a proxy or a gateway, or appear in a flow."""
         names = {name for flow in metered(self.recorded) for name in flow.pair}
-        for service in (it.service for it in metered(self.instances)):
+        for service in (instance.service for instance in metered(self.instances)):
             names.add(service.proxy.destination_service_name or service.name)
         for entry in metered(self.entries):
             if isinstance(entry, TerminatingGateway):

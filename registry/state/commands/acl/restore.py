@@ -38,7 +38,9 @@ def _keep_revocations(state: State, restored: State) -> bool:
     revoked = tuple(dict.fromkeys(saved.revoked) | deleted)[-MAX_REVOKED:]
     restored.seeds.put(replace(saved, revoked=revoked), index=restored.index)
     managers = restored.tokens.by("policy", MANAGEMENT_ID)
-    dropped = sorted(it.accessor_id for it in managers if token_seed(it.secret_id) in deleted)
+    dropped = sorted(
+        token.accessor_id for token in managers if token_seed(token.secret_id) in deleted
+    )
     for accessor in dropped:
         restored.tokens.delete(accessor, index=restored.index)
     return bool(dropped)
@@ -47,7 +49,11 @@ def _keep_revocations(state: State, restored: State) -> bool:
 def _keep_token(state: State, restored: State, accessor: str) -> None:
     """Keep a management token, without its links to records that the snapshot may lack."""
     token = state.tokens.rows.get(accessor)
-    if token is None or token.auth_method or all(it.id != MANAGEMENT_ID for it in token.policies):
+    if (
+        token is None
+        or token.auth_method
+        or all(link.id != MANAGEMENT_ID for link in token.policies)
+    ):
         return
     if accessor in restored.tokens.rows:
         return

@@ -105,8 +105,8 @@ class Listeners:
     def _choose(self, hosts: Sequence[str]) -> Address:
         # PostgreSQL's `samehost` trusts the host's addresses, so an address of no host comes first.
         sources = [FIXED_SOURCES[0]] if self._port.is_closed else []
-        own = own_addresses()
-        sources += sorted(own, key=lambda each: each != self._definition.address)
+        addresses = own_addresses()
+        sources += sorted(addresses, key=lambda each: each != self._definition.address)
         return with_source(self._program, hosts, sources)
 
     async def _apply(self, dialled: Address) -> None:
@@ -169,5 +169,7 @@ async def _has_acls(agent: AgentLink) -> bool:
     except Refused as error:  # also an outage: only an agent with ACLs asks a server
         if error.code is ErrorCode.ACL_DISABLED:
             tags = (each["Tags"] for each in await agent.get("/v1/agent/members"))
-            return any(it.get("role") == "consul" and it.get("acls") == "1" for it in tags)
+            return any(
+                member.get("role") == "consul" and member.get("acls") == "1" for member in tags
+            )
     return True

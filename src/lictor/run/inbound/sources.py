@@ -45,15 +45,15 @@ def with_source(
         return program
     is_dual_stack = "::" in hosts and is_listening(replace(program, host=LOOPBACK))
     takes_any_ipv4 = is_dual_stack or ANY_ADDRESS in hosts
-    own = program.host
-    if own == "localhost":
-        own = LOOPBACK if takes_any_ipv4 or not hosts or LOOPBACK in hosts else "::1"
-    targets = [own] if is_ip(own) else []
+    declared = program.host
+    if declared == "localhost":
+        declared = LOOPBACK if takes_any_ipv4 or not hosts or LOOPBACK in hosts else "::1"
+    targets = [declared] if is_ip(declared) else []
     if takes_any_ipv4:
         targets.append(LOOPBACK)
     if "::" in hosts:
         targets.append("::1")
-    if not hosts and is_loopback(own):
+    if not hosts and is_loopback(declared):
         targets += [LOOPBACK, "::1"]
     for host in targets:
         for source in sources:
