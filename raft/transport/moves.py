@@ -7,11 +7,12 @@ Invariants
     A1  A member keeps its address while it answers there, unless the configuration has the other.
     A2  A member that the configuration has at another address takes no part while a peer refuses
         it. Another peer may have admitted it only because that one cannot reach the original.
-    A3  A clone that ran beside its original has an outdated log. It takes no part until its process
-        ends, also while the original is down. Only the clone remembers that: to its peers, the
-        next process at that address would look the same, and that one may have the true data.
-    A4  A member at the address that its own configuration has is never a clone for good. It may be
-        an original whose place a clone has taken, so it keeps asking.
+    A3  A clone that ran beside its original has an outdated log. It takes no part, also while the
+        original pauses or reboots. Only the clone remembers that: to its peers, the next process at
+        that address would look the same, and that one may have the true data.
+    A4  A process whose own configuration has had it at its address is never taken for a clone. It
+        may be an original whose place a clone has taken, so it keeps asking.
+    A5  Some originals still look like clones. So A3 ends when the other has been gone for long.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ CLONE_PROOF: Final = 1.0
 
 A restart can overlap with the old process for a moment.
 """
+ORIGINAL_GRACE: Final = 300.0
+"""Seconds without an answer of its original after which a clone asks to be admitted again."""
 
 IS_CLONE: Final = f"{NOT_MOVED}: the server at this address is a copy"
 """What a clone tells the peers that connect to it."""
@@ -51,6 +54,7 @@ class Moves:
     def __init__(
         self,
         own: Callable[[], int],
+        address: str,
         configuration: Callable[[], Configuration],
         address_of: Callable[[int], str | None],
         probe: Probe,
@@ -58,6 +62,10 @@ class Moves:
     ) -> None:
         self._now = now
         self._own = own
+        self._address = address
+        self._had_place = False
+        """Whether the configuration has had this member at its address, since this start (A4)."""
+        self._original_answered_at = 0.0
         self._configuration = configuration
         self._address_of = address_of
         self._probe = probe
@@ -68,28 +76,47 @@ class Moves:
         self.refused_by: set[int] = set()
         """The peers that know this member at another address, and refuse its present address."""
 
-    def is_shut_out(self, address: str) -> bool:
-        """Whether this member must stay out of Raft, because a peer refuses its ``address``."""
+    def is_shut_out(self) -> bool:
+        """Whether this member must stay out of Raft, because a peer refuses its address."""
         configuration = self._configuration()
         is_refused = not self.refused_by.isdisjoint(configuration.members)
-        return self.is_clone or (is_refused and configuration.address(self._own()) != address)  # A2
+        is_elsewhere = configuration.address(self._own()) != self._address
+        return self.is_clone or (is_refused and is_elsewhere)  # A2
+
+    def note_configuration(self) -> None:
+        """Remember if the configuration has this member at its address now (A4)."""
+        self._had_place |= self._configuration().address(self._own()) == self._address
+
+    async def stays_out(self) -> bool:
+        """Whether this member is a clone whose original has answered lately (A5)."""
+        if not self.is_clone:
+            return False
+        original = self._configuration().address(self._own()) or ""
+        if await self._probe(self._own(), original, self._address) is Found.MEMBER:
+            self._original_answered_at = self._now()
+        elif self.is_clone and self._now() - self._original_answered_at >= ORIGINAL_GRACE:
+            self.is_clone, self._beside_original_since = False, None
+            log.warning("the other server with this node ID is gone", address=original)
+        return self.is_clone
 
     def note_refusal(self, peer: int, reason: str) -> None:
         """Record that the handshake with ``peer`` failed over an address, for ``reason``."""
         if reason.endswith(IS_CLONE):
             return  # this is about the peer
         self.refused_by.add(peer)
-        configured = self._configuration().address(self._own())
-        if self.is_clone or not configured or not reason.endswith(_also_runs_at(configured)):  # A4
+        self.note_configuration()
+        configured = self._configuration().address(self._own()) or ""
+        if self.is_clone or self._had_place or not reason.endswith(_also_runs_at(configured)):
             return
         if self._beside_original_since is None:
             self._beside_original_since = self._now()
         if self._now() - self._beside_original_since >= CLONE_PROOF:
-            self.is_clone = True
+            self.is_clone, self._original_answered_at = True, self._now()
             log.error("this server is a copy, and stays out of raft", original=configured)
 
     def note_welcome(self, peer: int) -> None:
         """Record that ``peer`` has accepted this member's address."""
+        self.note_configuration()
         if not self.is_clone:
             self.refused_by.discard(peer)
         if not self.refused_by:

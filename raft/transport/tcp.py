@@ -112,7 +112,12 @@ class PeerTransport:
         self._tasks = TaskSet()
         self._closed = False
         self._moves = Moves(
-            self._own_id, self._configuration, self._address_of, self._probe, runtime.clock.now
+            self._own_id,
+            address,
+            self._configuration,
+            self._address_of,
+            self._probe,
+            runtime.clock.now,
         )
         self._locating: set[int] = set()
 
@@ -123,6 +128,7 @@ class PeerTransport:
         self._receiver = receiver
         self._member = receiver if isinstance(receiver, ClusterMember) else None
         self._configured = receiver if isinstance(receiver, ConfiguredMember) else None
+        self._moves.note_configuration()
 
     def accept(self, arrival: AdmittedConnection | None = None) -> asyncio.Protocol:
         """The protocol for an accepted stream; it must also be given the first byte."""
@@ -166,7 +172,7 @@ class PeerTransport:
     @property
     def is_shut_out(self) -> bool:
         """Whether a peer refuses this member, because it also answers at another address."""
-        return self._moves.is_shut_out(self._address)
+        return self._moves.is_shut_out()
 
     async def answers_elsewhere(self, member: int, address: str) -> bool:
         """Whether another process answers as ``member`` at ``address``."""
@@ -303,7 +309,7 @@ class PeerTransport:
         """A stream to ``peer`` with a completed handshake, or None."""
         receiver = self._receiver
         address = receiver.address_of(peer) if receiver is not None else None
-        if receiver is None or address is None or self._moves.is_clone:
+        if receiver is None or address is None or await self._moves.stays_out():
             return None
         opening = self._handshake.open(sender=receiver.node_id, to=peer, address=self._address)
         try:

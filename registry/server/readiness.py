@@ -16,7 +16,7 @@ MAX_LAG: Final = 2.0
 AWAITS_REMOVAL: Final = "the dead server that it replaces is still a voter"
 IS_COPY: Final = (
     "a server with its node ID has answered at another address; stop the one that is the copy; "
-    "if the other server is gone for good, restart this one"
+    "if the other server is gone for good, restart this one, or wait for five minutes"
 )
 NO_WRITES: Final = "the cluster accepts no writes: a majority of the servers cannot store them"
 AWAITS_VOTERS: Final = (

@@ -11,6 +11,8 @@ from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import NO_LEADER, simulated
 
+from lictor.raft.transport.moves import ORIGINAL_GRACE
+
 FOLLOWS_WITHIN = 5.0
 DENY = {"acl.enabled": True, "acl.default_policy": "deny", "acl.tokens.initial_management": "root"}
 
@@ -310,6 +312,36 @@ async def test_a_refused_clone_stays_out_when_the_other_servers_restart(cluster,
         raft, member = cluster.servers[name].raft, cluster.servers["s1"].raft.node_id
         assert raft.address_of(member) == f"{world.host('s1').address}:8300"
     world.resume("s1")
+
+
+@pytest.mark.slow
+@simulated(3)
+async def test_a_refused_server_gets_in_once_the_other_is_gone_for_long(cluster, world):
+    await cluster.until_ready()
+    await cluster.clone("s1", "copy")
+    await asyncio.sleep(8.0)
+    assert await cluster.writes("s1")
+    cluster.crash("s1")
+    await asyncio.sleep(ORIGINAL_GRACE - 10.0)
+    assert not await cluster.is_ready("copy")
+    await cluster.until_ready(within=20.0)
+    assert await cluster.get("copy", "/v1/kv/k?raw&stale") == 1
+
+
+@simulated(3)
+async def test_an_original_that_has_learned_of_its_replacement_still_returns(cluster, world):
+    await cluster.until_ready()
+    world.pause("s1")
+    await cluster.clone("s1", "copy")
+    await cluster.until_ready("s0", "s2", "copy")
+    cluster.crash("copy")
+    world.resume("s1")
+    raft, copy_address = cluster.servers["s1"].raft, f"{world.host('copy').address}:8300"
+    await eventually(lambda: raft.configuration.address(raft.node_id) == copy_address, within=5.0)
+    await cluster.start("copy", node_name="s1")
+    await asyncio.sleep(10.0)
+    cluster.crash("copy")
+    await cluster.until_ready(within=45.0)
 
 
 @pytest.mark.parametrize("seed", range(1, 4))

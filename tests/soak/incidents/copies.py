@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from support.polling import eventually
+from support.simulated_cluster import CALLER
 
 from lictor.registry.membership.events import MemberStatus
 from soak.invariants import hold
@@ -130,7 +131,9 @@ class Copies:
         elif self.absence == "down":
             self.incident.kill(self.original)
         else:
-            self.world.partition([self.original])
+            for other in sorted(set(self.world.hosts) - {self.original, CALLER}):
+                self.world.cut(self.original, other)
+                self.world.cut(other, self.original)
 
     async def return_original(self):
         absence, self.absence = self.absence, ""
