@@ -180,6 +180,7 @@ WITHOUT_BODY = (
     "PUT /v1/lictor/migration/accept",
     "PUT /v1/lictor/mesh-root/retire",
     "PUT /v1/lictor/mesh-root/rotate",
+    "PUT /v1/lictor/operator/raft/admit/{name}",
     "PUT /v1/lictor/rollback/config/{entry}",
     "PUT /v1/lictor/rollback/kv/{key}",
     "GET /v1/operator/keyring",
