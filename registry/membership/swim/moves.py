@@ -7,7 +7,7 @@ Invariants
     M1  A member keeps its address while it answers there, directly or through other members.
     M2  A claim with no higher incarnation counts only if the member answers at the claimed address.
     M3  The local member outbids a claim on its name once, so that two clones do not compete.
-    M4  A process that answered beside the member is a clone. Like another node, a clone gets the
+    M4  A process that answered beside the member twice is a clone. Like another node, it gets the
         name only once the name is free, not while the original pauses or restarts. The next
         process at its address is judged anew.
     M5  A refused process may be the original. So when the member has failed, its rivals are checked
@@ -135,9 +135,12 @@ class Moves:
         if peer.changed != gone_since or self._peers.by_name.get(peer.name) is not peer:
             return
         for rival in peer.rivals[: MAX_CLAIMS - len(self._claims)]:
-            # with no higher incarnation, the claim counts only if the rival answers (M2)
-            incarnation = min(rival.alive.incarnation, peer.incarnation)
-            self.claim(peer, replace(rival.alive, incarnation=incarnation), rival.address, now)
+            self._check_again(peer, rival, now)
+
+    def _check_again(self, peer: Peer, rival: Rival, now: float) -> None:
+        # with no higher incarnation, the claim counts only if the rival answers (M2)
+        incarnation = min(rival.alive.incarnation, peer.incarnation)
+        self.claim(peer, replace(rival.alive, incarnation=incarnation), rival.address, now)
 
     def _conclude(self, peer: Peer, address: Address, now: float) -> None:
         claim = self._claims.pop((peer.name, address))
@@ -150,15 +153,19 @@ class Moves:
             return  # M2
         process = claim.claimed.process
         others = tuple(rival for rival in peer.rivals if rival.address != address)
-        was_refused = any(
-            rival.address == address and process in (rival.process, b"") for rival in peer.rivals
+        known = next(
+            (it for it in peer.rivals if it.address == address and process in (it.process, b"")),
+            None,
         )
         may_be_clone = address != peer.former
         if claim.held.is_answered and claim.claimed.is_answered:
-            peer.rivals = (Rival(address, process, claim.alive), *others)[:MAX_RIVALS]
-            if may_be_clone and not was_refused:  # so that every member finds the clone
-                self._outbox.broadcast(peer.name, claim.alive)
-        is_clone = was_refused and may_be_clone and not self._is_name_free(peer, now)  # M4
+            rival = Rival(address, process, claim.alive, is_confirmed=known is not None)
+            peer.rivals = (rival, *others)[:MAX_RIVALS]
+            if may_be_clone and known is None:
+                self._outbox.broadcast(peer.name, claim.alive)  # so that every member finds it
+                self._check_again(peer, rival, now)
+        is_confirmed = known is not None and known.is_confirmed
+        is_clone = is_confirmed and may_be_clone and not self._is_name_free(peer, now)  # M4
         if claim.held.is_answered or is_clone:  # M1
             self._listener.conflicted(peer, address, now=now)
         else:

@@ -36,6 +36,8 @@ class Rival(NamedTuple):
     """From its ack; empty if it runs a release that does not say."""
     alive: Alive
     """The message with which it claimed the name."""
+    is_confirmed: bool
+    """Whether two checks found it beside the member. A quick move may overlap with one."""
 
 
 @dataclass(slots=True)

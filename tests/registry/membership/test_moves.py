@@ -93,6 +93,14 @@ def test_a_clone_stays_out_and_the_pool_becomes_quiet(cut):
     assert not original.serf.swim.member_states.moves.may_be_clone
 
 
+def test_a_move_may_overlap_with_the_former_process_for_a_moment():
+    pool, former = pool_with_node(5)
+    moved = start_again(pool)
+    pool.run(0.5)
+    former.alive = False
+    assert pool.run(5.0, until=lambda: is_known_at(pool, moved))
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_a_refused_process_gets_the_name_30_s_after_the_member_has_failed(seed):
     pool, holder = pool_with_node(5, seed=seed)
