@@ -94,7 +94,7 @@ class Moves:
         original = self._configuration().address(self._own()) or ""
         if await self._probe(self._own(), original, self._address) is Found.MEMBER:
             self._original_answered_at = self._now()
-        elif self.is_clone and self._now() - self._original_answered_at >= ORIGINAL_GRACE:
+        elif self._now() - self._original_answered_at >= ORIGINAL_GRACE:
             self.is_clone, self._beside_original_since = False, None
             log.warning("the other server with this node ID is gone", address=original)
         return self.is_clone
