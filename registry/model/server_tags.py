@@ -93,6 +93,7 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """That of its ``HostTrust``; 0 if the cluster does not manage its hosts."""
     imported_minor: int = 0
     """The minor version of the Consul that its state came from; 0 if it advertises none."""
+    has_acls: bool = False
 
     @property
     def rpc_address(self) -> str:
@@ -157,4 +158,5 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         read_replica="read_replica" in tags or "nonvoter" in tags,
         host_generation=host_generation,
         imported_minor=imported_minor,
+        has_acls=tags.get("acls") == "1",
     )

@@ -65,7 +65,7 @@ class AdmissionEndpoint:
     async def _add(self, raft_id: int) -> None:
         """Wait until the server is a member, and has the server key."""
         until = self._clock.now() + JOIN_TIMEOUT
-        self._admission.named.add(raft_id)
+        self._admission.named[raft_id] = ""
         self._wake_autopilot()
         try:
             while not (
@@ -74,7 +74,8 @@ class AdmissionEndpoint:
                 if not self._raft.is_leader:
                     raise NotLeader(self._raft.leader_id)
                 if self._clock.now() >= until:
-                    raise Refused("the server was not added in time; the leader's log says why")
+                    reason = self._admission.named.get(raft_id) or "the leader's log says why"
+                    raise Refused(f"the server was not added: {reason}")
                 await self._clock.sleep(POLL_INTERVAL)
         finally:
-            self._admission.named.discard(raft_id)
+            self._admission.named.pop(raft_id, None)

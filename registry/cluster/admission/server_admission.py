@@ -24,7 +24,7 @@ from lictor.registry.state.commands.format_hold import recorded_format
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.logs.throttle import LogThrottle
 
-from .server_secrets import REMINDER_PERIOD, ServerSecrets, admit_command
+from .server_secrets import REMINDER_PERIOD, ServerSecrets, refusal
 
 log = structlog.get_logger("autopilot")
 
@@ -58,8 +58,9 @@ class ServerAdmission:
         self._confirmed: dict[int, tuple[ServerKey, float]] = {}
         """By Raft id, the key that a member stores, and until when that counts."""
         self._refused_since: dict[int, float] = {}
-        self.named: set[int] = set()
-        """The Raft ids of the servers that an operator is admitting at this moment."""
+        self.named: dict[int, str] = {}
+        """The servers that an operator is admitting at this moment, by Raft id, with the last
+        reason why each was not added."""
 
     def has_key(self, raft_id: int) -> bool:
         """Whether a member is known to store this server's key, or needs none."""
@@ -92,9 +93,9 @@ class ServerAdmission:
     async def _admit(self, candidate: ServerInfo) -> bool:
         """Whether ``candidate`` belongs to the cluster. If so, it now has the server key."""
         key, raft_id, address = self._key_file.key, candidate.raft_id, candidate.rpc_address
-        is_trusted = (
-            self._secrets.is_open or raft_id in self.named or self._hosts.is_recorded(candidate)
-        )
+        is_fit = candidate.has_acls or raft_id in self._server.raft.configuration.members
+        is_named = raft_id in self.named or self._hosts.is_recorded(candidate)
+        is_trusted = self._secrets.is_open or (is_fit and is_named)
         if is_trusted and not any(key.secrets):
             return True
         now = self._clock.now()
@@ -104,17 +105,17 @@ class ServerAdmission:
         try:
             is_older = candidate.format_version < Since.SERVER_KEY
             answer = SecretProofs() if is_older else await self._secrets.ask(challenge)
-            shared = await self._shared_secret(raft_id, challenge, answer)
+            shared = await self._shared_secret(raft_id, challenge, answer) if is_fit else None
             if shared is None and not is_trusted:
                 self._refused_since.setdefault(raft_id, now)
                 if is_refused:
-                    fix = f"if it is your server, run `{admit_command(candidate.name)}`"
-                    self._remind(candidate, "it proves no token with acl:write", fix)
+                    self._remind(candidate, *refusal(candidate.name, has_acls=is_fit))
                 return False
             is_behind = self._server.raft.is_leader or answer.key_generation < key.generation
             if any(key.secrets) and answer.key_digest != key.digest and is_behind:
                 await self._secrets.hand_over(address, shared or NO_SECRET)
         except (OSError, RegistryError) as error:
+            self._tell_operator(raft_id, str(error))
             if self._reminders.due((raft_id, str(error)), now):
                 log.warning(
                     "server's admission not completed", member=candidate.name, error=str(error)
@@ -134,7 +135,12 @@ class ServerAdmission:
             return shared[-1]
         return await self._secrets.proven_token(challenge, answer)
 
+    def _tell_operator(self, raft_id: int, reason: str) -> None:
+        if raft_id in self.named:
+            self.named[raft_id] = reason
+
     def _remind(self, candidate: ServerInfo, reason: str, fix: str) -> None:
+        self._tell_operator(candidate.raft_id, f"{reason}; {fix}")
         if self._reminders.due(candidate.raft_id, self._clock.now()):
             name, address = candidate.name, candidate.address
             log.warning("server not admitted", member=name, address=address, reason=reason, fix=fix)

@@ -59,6 +59,16 @@ def admit_command(name: str) -> str:
     return command_line("lictor operator raft admit {}", name)
 
 
+def refusal(name: str, *, has_acls: bool) -> tuple[str, str]:
+    """Why the server ``name`` is not admitted, and what admits it."""
+    command = admit_command(name)
+    if not has_acls:
+        reason = "it runs without ACLs, and would serve all data to any caller"
+        return reason, f"give it acl.enabled and acl.default_policy, and then run `{command}`"
+    reason = "it has no token with acl:write in acl.tokens.initial_management or agent"
+    return reason, f"if it is your server, run `{command}` against another agent"
+
+
 class AgentTokens(Protocol):
     """The agent's present tokens; each is empty if it is not set."""
 
@@ -180,20 +190,22 @@ class ServerSecrets:
     def _note_refusal(self, *, is_refused: bool) -> None:
         self.is_refused = is_refused
         if is_refused and self._reminders.due(None, self._clock.now()):
+            reason, fix = refusal(self._config.node_name, has_acls=self._config.acl.enabled)
             log.warning(
-                "this server is not admitted, and stays outside Raft",
-                reason="it has no token with acl:write in acl.tokens.initial_management or agent",
-                fix=f"run `{admit_command(self._config.node_name)}` against another agent",
+                "this server is not admitted, and stays outside Raft", reason=reason, fix=fix
             )
 
     def accept_key(self, call: StoreServerKey) -> None:
-        """Store the key of a server that shares a secret with this one.
+        """Store the key of a server that shares a secret with this one, or any key without a log.
 
         Raises:
             PermissionDenied: it does not.
             Unavailable: the key cannot be written.
         """
-        shared = proven((*self.key_file.key.secrets, *self.own_tokens()), [call.proof], call.key)
+        secrets = [*self.key_file.key.secrets, *self.own_tokens()]
+        if not (self._server.raft.last_index or self._server.raft.is_recovering):
+            secrets.append(NO_SECRET)  # the key can change between its handover and the first entry
+        shared = proven(secrets, [call.proof], call.key)
         if not any(shared) and 0 < held_format(self._server.machine.state) < Since.SERVER_KEY:
             raise PermissionDenied("its cluster has no server key while the format is held")
         if not shared:

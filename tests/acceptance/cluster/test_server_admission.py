@@ -7,6 +7,7 @@ from support.process_cluster import ProcessCluster
 from support.processes import lictor_command
 from support.simulated_acl import ROOT
 
+NO_TOKEN = 'acl { enabled = true default_policy = "deny" }'
 DENY = (
     f'acl {{ enabled = true default_policy = "deny" tokens {{ initial_management = "{ROOT}" }} }}'
 )
@@ -25,7 +26,7 @@ def test_a_server_without_a_token_gets_the_data_only_after_the_command_in_its_lo
             "a write", lambda: server.request("PUT", "/v1/kv/db", "s3cret", token).status == 200
         )
         new = cluster.add_server("new")
-        new.arguments = ["-bootstrap-expect=0", *cluster.seeds]
+        new.arguments = ["-bootstrap-expect=0", f"-hcl={NO_TOKEN}", *cluster.seeds]
         new.launch()
         wait_for("the advice", lambda: "operator raft admit new" in new.log_path.read_text())
         assert new.request("GET", "/v1/lictor/ready").status == 503

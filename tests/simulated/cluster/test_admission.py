@@ -66,6 +66,13 @@ async def admit(cluster, name, token=ROOT, at="s0"):
     return await cluster.status(at, "PUT", f"/v1/lictor/operator/raft/admit/{name}", token=token)
 
 
+async def refusal_of(cluster, name):
+    path = f"/v1/lictor/operator/raft/admit/{name}"
+    status, body = await cluster.request("s0", "PUT", path, token=ROOT)
+    assert status == 500
+    return str(body)
+
+
 def record_calls(agent, monkeypatch):
     """The calls that reach a server from now on, on new connections."""
     calls, serve = [], agent.server.rpc._dispatch
@@ -94,6 +101,15 @@ async def test_a_server_without_a_valid_token_gets_nothing(cluster, encrypt, set
     assert [each["Node"] for each in listed] == ["s0"]
     cluster.crash("x")
     assert await cluster.writes("s0", token=ROOT)
+
+
+@pytest.mark.parametrize("token", [None, ROOT])
+@simulated(1, **SECURED)
+async def test_nothing_admits_a_server_that_would_serve_the_data_without_acls(cluster, token):
+    await cluster.start("x", **NO_ACLS | {MANAGEMENT: token})
+    await assert_stays_out(cluster, "x")
+    assert "acl.enabled" in await refusal_of(cluster, "x")
+    await assert_stays_out(cluster, "x")
 
 
 @pytest.mark.parametrize(
@@ -135,13 +151,39 @@ async def test_any_server_is_admitted_until_the_acl_bootstrap(cluster):
 
 
 @simulated(3, **SECURED)
-async def test_a_server_at_a_dead_members_address_replaces_nothing(cluster):
+async def test_a_server_at_a_dead_members_address_replaces_it_only_once_admitted(cluster):
     await until_one_key(cluster)
     members = raft_of(cluster, "s0").configuration.members
     cluster.wipe("s2")
     await cluster.start("s2", **NO_TOKEN)
     await assert_stays_out(cluster, "s2")
     assert raft_of(cluster, "s0").configuration.members == members
+    assert await admit(cluster, "s2") == 200
+    await cluster.until_ready()
+    await cluster.until_voters(3)
+    await until_one_key(cluster)
+
+
+@simulated(3, **DENY)
+async def test_a_former_member_without_a_valid_secret_is_told_how_to_come_back(cluster, world):
+    first = await cluster.call("s0", "PUT", "/v1/acl/bootstrap")
+    key = await until_one_key(cluster)
+    await cluster.agents["s2"].leave()
+    await cluster.stop("s2")
+    await eventually(lambda: set(key_of(cluster, "s0").secrets).isdisjoint(key.secrets))
+    token = {"SecretID": ROOT, "Policies": [{"Name": "global-management"}]}
+    await cluster.call("s0", "PUT", "/v1/acl/token", token, token=first["SecretID"])
+    await cluster.call("s0", "DELETE", f"/v1/acl/token/{first['AccessorID']}", token=ROOT)
+    await cluster.start("s2")
+    await asyncio.sleep(SETTLE)
+    assert not await is_member(cluster, "s2")
+    assert str(KEY_FILE) in await refusal_of(cluster, "s2")
+    await cluster.stop("s2")
+    world.host("s2").disk.remove(KEY_FILE)
+    await cluster.start("s2")
+    await asyncio.sleep(SETTLE)
+    assert await admit(cluster, "s2") == 200
+    await cluster.until_voters(3)
 
 
 @simulated(1, **SECURED)
