@@ -221,10 +221,13 @@ def ineffective_denies(text: str) -> Iterator[str]:
             if any(isinstance(value, str) and _mentions_deny(value) for value in block.values()):
                 yield f'a deny of {kind} has no name; write {kind} "NAME" {{ policy = "deny" }}'
     for rule in parse_rules(text):
-        if rule.name.endswith("*") and "deny" in {rule.access, rule.intentions}:
+        # a key such as certs/*.example.com can exist
+        is_pattern = rule.name.endswith("*") or "*" in rule.name.split("/")
+        if is_pattern and "deny" in {rule.access, rule.intentions}:
+            start = rule.name.partition("*")[0]
             yield (
-                f"{rule} ends in a star, which is no pattern; to deny all names that start so, "
-                f"write {rule.resource}_prefix {_quoted(rule.name.rstrip('*'))}"
+                f"{rule} has a star, which is no pattern; name each one, or deny all names that "
+                f"start so with {rule.resource}_prefix {_quoted(start)}"
             )
 
 

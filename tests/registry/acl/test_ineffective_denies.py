@@ -50,7 +50,7 @@ def test_a_deny_in_a_misspelled_field_is_refused(kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_only_a_deny_that_ends_in_a_star_is_refused(kind):
+def test_only_a_deny_whose_star_looks_like_a_pattern_is_refused(kind):
     for name in ("*", "secret/*", "secret/**"):
         assert_refused_but_loaded(*both_forms(kind, name, policy="deny"))
         assert not any(map(rules_problem, both_forms(kind, name, policy="read")))
@@ -71,6 +71,8 @@ def test_only_a_deny_that_ends_in_a_star_is_refused(kind):
         'keys "a" { policy = "read" } keys "b" { policy = "deny" }',
         'deny { key = "a" }',
         'service "web-*" { policy = "read" intentions = "deny" }',
+        'key_prefix "*/secret" { policy = "deny" }',
+        'key "app/*/password" { policy = "deny" }',
         'KEY "a*" { Policy = "Deny" }',
         '{"keys": [{"a": [{"policy": "deny"}]}]}',
         '{"keys": {"a": {"policy": "\\u0064eny"}}}',
