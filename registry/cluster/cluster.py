@@ -125,6 +125,10 @@ class Cluster(ABC):
             if event.change is MemberChange.JOIN and self._info(member) is not None:
                 self._met_server()
 
+    def receive_wan(self, event: Event) -> None:
+        """Handle an event of the WAN pool."""
+        raise AssertionError("only a server is in the WAN pool")
+
     @abstractmethod
     def _note(self, event: MemberEvent) -> None:
         """Update the role's own state, before the callbacks run."""

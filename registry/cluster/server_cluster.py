@@ -24,6 +24,7 @@ from lictor.registry.membership.address_survey import AddressSurvey
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import (
     Event,
+    MemberChange,
     MemberEvent,
     MemberStatus,
     UserEvent,
@@ -170,6 +171,13 @@ class ServerCluster(Cluster):
             self.federation.trigger_flood_join()
         if not isinstance(event, UserEvent):
             self._changed.set()
+
+    @override
+    def receive_wan(self, event: Event) -> None:
+        if isinstance(event, MemberEvent) and event.change is MemberChange.REAP and self.federation:
+            datacenter = event.member.tags.get("dc", "")
+            if all(each.tags.get("dc") != datacenter for each in self.federation.pool.members()):
+                self._rosters.forget(datacenter)
 
     @override
     def _note(self, event: MemberEvent) -> None:

@@ -158,6 +158,12 @@ class RemoteRosters:
             self._rosters[datacenter] = RemoteRoster(datacenter, self)
         return self._rosters[datacenter]
 
+    def forget(self, datacenter: str) -> None:
+        """End an admission. The primary's lasts, because an unknown primary needs no proof."""
+        if self.known(datacenter) and datacenter != self._config.primary_datacenter:
+            self.of(datacenter).known = {}
+            self.save()
+
     def known(self, datacenter: str) -> dict[int, str]:
         """The answer to :class:`ListRemoteServers`."""
         return dict(self._rosters[datacenter].known) if datacenter in self._rosters else {}

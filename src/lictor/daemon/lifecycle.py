@@ -235,6 +235,11 @@ class RunningAgent:
         self.cluster.receive(event)
         self.copy.observe(event)
 
+    def _on_wan_event(self, event: Event) -> None:
+        self._membership.primary.observe_wan(event)
+        if self.cluster is not None:
+            self.cluster.receive_wan(event)
+
     async def _open_wan(self, tags: dict[str, str], metrics: MembershipMetrics) -> Pool | None:
         """Start a server's WAN pool; ``None`` if WAN gossip is disabled."""
         listen = self.config.listeners.serf_wan
@@ -247,7 +252,7 @@ class RunningAgent:
             issued=self.credentials.held,
             aliens=ConsulFilter(self.port.identity.report),
             tags=tags,
-            events=self._membership.primary.observe_wan,
+            events=self._on_wan_event,
             metrics=metrics,
         )
         with listener_errors("WAN gossip", listen):

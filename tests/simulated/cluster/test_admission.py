@@ -380,6 +380,27 @@ async def test_an_operator_admits_a_datacenter_for_all_servers(cluster):
         assert await reads_in(cluster, "dc2", at=name)
 
 
+@pytest.mark.parametrize("is_pruned", [False, True])
+@simulated(3, **SECURED)
+async def test_a_datacenters_admission_ends_when_its_last_server_is_pruned(cluster, is_pruned):
+    settings = {MANAGEMENT: None, "primary_datacenter": "dc1"}
+    await cluster.add_datacenter(**settings)
+    await asyncio.sleep(SETTLE)
+    assert await admit(cluster, "far.dc2") == 200
+    await asyncio.sleep(SETTLE)
+    cluster.crash("far")
+    await asyncio.sleep(120)
+    if is_pruned:
+        await cluster.manage("PUT", "/v1/agent/force-leave/far.dc2?wan&prune")
+        await asyncio.sleep(SETTLE)
+    await cluster.restart("s0")
+    await cluster.until_ready(*cluster.names)
+    await cluster.add_datacenter(**settings)
+    await asyncio.sleep(SETTLE)
+    for name in cluster.names:
+        assert await reads_in(cluster, "dc2", at=name) != is_pruned
+
+
 @simulated(1, **SECURED)
 async def test_the_primary_vouches_for_its_secondaries_to_each_other(cluster):
     await add_secondary(cluster)
