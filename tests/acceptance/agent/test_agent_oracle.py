@@ -22,6 +22,8 @@ from support.processes import Agent as Process
 
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.identity import AgentIdentity
+from lictor.registry.client.servers_default import ServersDefault
+from lictor.runtime.system import system_runtime
 
 SERVICE, CHECK = "/v1/agent/service/register", "/v1/agent/check/register"
 UPSTREAM = {"DestinationName": "b", "LocalBindPort": 4}
@@ -328,6 +330,9 @@ class DeferredAgent:
     """Stands for the agent until it is made: the API is up before it."""
 
     agent: Agent
+
+    def __init__(self):
+        self.servers_default = ServersDefault(system_runtime(), None)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.agent, name)

@@ -347,7 +347,7 @@ FLAGS = {
     "a flag without its value": (["agent", "-data-dir"], "-data-dir"),
     "a port that is no number": (["agent", "-dev", "-http-port=many"], "many"),
     "no data directory": (["agent", "-server"], "data_dir"),
-    "surplus arguments": (["agent", "-dev", "surplus"], "surplus"),
+    "surplus arguments": (["agent", "-dev", "surplus"], "no arguments"),
     "a file that is not there": (["agent", "-config-file=absent.hcl"], "absent.hcl"),
     "an unknown flag of kv": (["kv", "get", "-bogus", "x"], "-bogus"),
     "a missing argument": (["kv", "put"], "KEY"),

@@ -290,7 +290,7 @@ CANNED = {
 """Responses that the recorded agent never produces."""
 NOT_SENT = re.compile(
     r"PUT /v1/(agent/(join|leave|force-leave)|connect/ca|snapshot)|(?!GET)\w+ /v1/operator/raft"
-    r"|DELETE /v1/lictor/invitations|POST /v1/acl/logout"
+    r"|DELETE /v1/lictor/invitations|POST /v1/acl/logout|PUT /v1/lictor/operator/raft"
 )
 
 POISON = "\x1b[2J\x07\x7f\x9b\u202e\r\nforged\tforged"

@@ -337,6 +337,11 @@ def leftovers(hosts):
     return hosts.here.run("nft list tables").splitlines() + [x for x in routes if "192.0.0.8" in x]
 
 
+def until_nothing_is_left(hosts):
+    """The program's watchdog holds the owned table, and ends just after the run."""
+    wait_for("no table and no route", lambda: not leftovers(hosts))
+
+
 def open_findings(hosts, agent, headers=None):
     checks = hosts.here(agent.request, "GET", "/v1/lictor/doctor", None, headers).json()["Checks"]
     return next(each["Findings"] for each in checks if each["Code"] == "instance-open")
@@ -363,7 +368,7 @@ def test_by_default_the_port_is_closed_and_no_caller_looks_local(
     assert not open_findings(hosts, hosts.agent)
     assert "[warn" not in web.log.lower()
     web.close()
-    assert not leftovers(hosts)
+    until_nothing_is_left(hosts)
 
 
 def test_a_program_that_takes_only_ipv6_sees_no_local_caller(hosts, start, tmp_path):
@@ -413,7 +418,7 @@ def test_a_killed_run_leaves_nothing_for_a_program_on_loopback(hosts, start):
     with hosts.here(socket.create_server, ("127.0.0.1", PORT)):
         run.until("the owned table alone", lambda: len(leftovers(hosts)) == 1)
         kill_all(run)
-        assert not leftovers(hosts)
+        until_nothing_is_left(hosts)
 
 
 @pytest.mark.usefixtures("program")

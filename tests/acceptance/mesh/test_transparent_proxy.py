@@ -342,7 +342,10 @@ def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path
         virtual = virtual_address(mesh, "legacy")
         wait_for("a linked service", lambda: reply_to(virtual, 80, hello) == OUTSIDE)
 
-        rules = [{"Action": "deny", "HTTP": {"PathExact": "/"}}]
+        rules = [
+            {"Action": "deny", "HTTP": {"PathExact": "/"}},
+            {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+        ]
         mesh.write("service-intentions", "site", Sources=[{"Name": "web", "Permissions": rules}])
         wait_for("the permissions", lambda: get("localhost").startswith("HTTP/1.1 403"))
         assert get("localhost", "/open").startswith("HTTP/1.1 200")
