@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from lictor import phrases
 from lictor.error_classifier import code_of_report
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.registry.model.federation import StreamReport, StreamState
@@ -57,6 +58,11 @@ REPLICATION_SETUP: Final = (
 REPLICATION_POLICY: Final = (
     'In {primary}, give the replication token of {secondary} a policy with acl = "write".'
 )
+ADMISSION: Final = (
+    'If it is a secondary, give each of its servers a global token with acl = "write", with '
+    "`lictor acl set-agent-token replication`. Otherwise, if it is yours, run "
+    "`lictor operator raft admit SERVER.DATACENTER`."
+)
 REACH_PRIMARY: Final = (
     "Check that {primary} has a leader, and that the servers of {secondary} have joined its "
     "WAN pool (retry_join_wan) and reach its server port. Replication resumes by itself."
@@ -105,6 +111,8 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
                 "Start them, and open their WAN gossip port for TCP and UDP. If it is gone for "
                 f"good, remove each with `lictor force-leave -wan`. {NEW_ADDRESSES}",
             )
+        elif phrases.NOT_ADMITTED in other.error:
+            yield report(other.name, "it is not admitted, so it gets no requests", ADMISSION)
         elif other.status == "unreachable":
             yield report(
                 other.name,

@@ -21,6 +21,9 @@ Released agents search for it after "anonymous token", for ``api_compatibility``
 ACL_NOT_FOUND: Final = "ACL not found"
 """Released proxies, UIs and doctors."""
 
+NOT_ADMITTED: Final = "is not admitted"
+"""The doctor, in the reason why a connection to another datacenter has failed."""
+
 ACL_DISABLED: Final = "ACL support disabled"
 """Released doctors."""
 

@@ -91,8 +91,8 @@ class RemoteRoster(ServerRoster):
             return await self._first_contact_refusal(address, status)
         name = next((each.name for each in self._live() if each.rpc_address == address), "NAME")
         return (
-            f"datacenter {self.datacenter} is not admitted: it proves no token with acl:write;"
-            f" set the secondary's replication token, or run `{admit_command(name)}`"
+            f"datacenter {self.datacenter} {phrases.NOT_ADMITTED}: it proves no token with "
+            f"acl:write; set the secondary's replication token, or run `{admit_command(name)}`"
         )
 
 

@@ -140,6 +140,9 @@ async def test_a_replication_token_that_is_missing_unknown_or_too_weak(cluster):
         return found["Fix"]
 
     await cluster.add_datacenter(**SECONDARY | settings)
+    (unadmitted,) = await finds(cluster, "datacenter-unreachable", token=ROOT)
+    assert "set-agent-token" in unadmitted["Fix"]
+    await cluster.manage("PUT", "/v1/lictor/operator/raft/admit/far.dc2")
     assert "set-agent-token" in await fix_for(None)
     assert "set-agent-token" in await fix_for("eeeeeeee-0000-0000-0000-000000000000")
     weak = await cluster.create_token('acl = "read"')
