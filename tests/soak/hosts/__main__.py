@@ -42,7 +42,7 @@ def check_privacy(network):
         announce(f"Looking for tokens on {name} without privileges")
         privacy.check_tokens_are_unreadable(host)
         if CALLERS.get(name) == "-envoy":
-            privacy.check_envoy_hides_its_token(host)
+            privacy.check_envoy_admin_api_is_private(host)
             assert "Cannot watch Envoy" not in host.run("journalctl -u 'lictor-run@*'")
         privacy.check_restart(host)
         host.until(manual.GOAL)

@@ -19,12 +19,16 @@ def check_tokens_are_unreadable(host):
     assert not found, f"{host.name}: every user can read a token in {found}"
 
 
-def check_envoy_hides_its_token(host):
+def check_envoy_admin_api_is_private(host):
     addresses = "ss -Hlntp src 127.0.0.1 | awk '/envoy/ { print $4 }'"
-    shown = host.attempt(f"{addresses} | xargs -I@ {NOBODY} curl -sm 20 @/config_dump").stdout
-    assert "BootstrapConfigDump" in shown
-    for token in host.run(f"grep -rhoP '^CONSUL_HTTP_TOKEN=\\K.+' {FOLDERS}").split():
-        assert token not in shown, f"{host.name}: Envoy's admin API shows its token"
+    paths = "ss -Hlxp | awk '/^u_str.*envoy/ { print $5 }'"
+    assert host.run(paths), f"{host.name}: Envoy has no admin socket"
+    for targets, request in (
+        (addresses, "@/config_dump"),
+        (paths, "--unix-socket @ localhost/config_dump"),
+    ):
+        shown = host.attempt(f"{targets} | xargs -I@ {NOBODY} curl -sm 20 {request}").stdout
+        assert "BootstrapConfigDump" not in shown, f"{host.name}: Envoy's admin API is open"
 
 
 def check_restart(host):
