@@ -6,8 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from lictor import phrases
-from lictor.error_classifier import code_of_report
+from lictor.error_classifier import code_of_report, says_not_admitted
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.registry.model.format_hold import RELEASE_COMMAND
@@ -111,7 +110,7 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
                 "Start them, and open their WAN gossip port for TCP and UDP. If it is gone for "
                 f"good, remove each with `lictor force-leave -wan`. {NEW_ADDRESSES}",
             )
-        elif phrases.NOT_ADMITTED in other.error:
+        elif says_not_admitted(other.error):
             yield report(other.name, "it is not admitted, so it gets no requests", ADMISSION)
         elif other.status == "unreachable":
             yield report(

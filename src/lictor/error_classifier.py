@@ -118,6 +118,12 @@ def says_mesh_is_off(message: str) -> bool:
     return any(re.match(phrases.MESH_DISABLED, link) for link in _links(message))
 
 
+def says_not_admitted(message: str) -> bool:
+    """Whether a connection has failed because its datacenter is not admitted."""
+    pattern = rf"datacenter \S+ {phrases.NOT_ADMITTED}"
+    return any(re.match(pattern, link) for link in _links(message))
+
+
 def _links(message: str) -> Iterator[str]:
     """``message``, and then what is left of it after each context."""
     for _link in range(MAX_LINKS):
