@@ -14,7 +14,7 @@ from typing import Final
 COMMIT_TIMEOUT: Final = 10.0
 """Seconds without a commit after which the pending proposals fail."""
 FULL_TIMEOUT: Final = 1.0
-"""The same, while no quorum has disk space."""
+"""Seconds after which the pending proposals fail while no quorum has disk space."""
 MAX_STEP: Final = 5.0
 """The most seconds that count between two ticks: the process may have been paused."""
 

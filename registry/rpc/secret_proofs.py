@@ -25,7 +25,7 @@ class ProveSecrets(msgspec.Struct, frozen=True, array_like=True, tag=50):
     nonce: str
     address: str
     digests: tuple[str, ...] = ()
-    """Those of the caller's tokens, which the server proves if it stores them."""
+    """The digests of the caller's tokens, which the server proves if it stores them."""
     is_refused: bool = False
     """Tells the server that its last answer has not admitted it."""
 
@@ -72,7 +72,7 @@ def prove(secret: str, subject: ProveSecrets | ServerKey) -> Proof:
 def proven(
     secrets: Iterable[str], proofs: Iterable[Proof], subject: ProveSecrets | ServerKey
 ) -> list[str]:
-    """Those of ``secrets`` that ``proofs`` show."""
+    """The ``secrets`` that ``proofs`` show."""
     signatures = {proof.digest: proof.signature for proof in proofs}
     expected = ((secret, prove(secret, subject)) for secret in secrets)
     return [

@@ -23,8 +23,8 @@ DISTRUSTED_GRACE: Final = 2.0
 """Seconds for the requests in flight on a connection whose peer's CA was removed."""
 
 SUPERSEDED_GRACE: Final = 60.0
-"""The same on an RPC connection that this agent opened with its previous certificate, and on any
-connection whose peer's certificate has expired."""
+"""Seconds for the requests in flight on an RPC connection that this agent opened with its previous
+certificate, and on any connection whose peer's certificate has expired."""
 
 
 @runtime_checkable
@@ -91,7 +91,7 @@ class OpenStreams:
         self._new_expiries: WeakKeyDictionary[SecureStream, float] = WeakKeyDictionary()
         """When the peers' certificates expire, as Unix times, until the next poll."""
         self._expiries: WeakKeyDictionary[SecureStream, float] = WeakKeyDictionary()
-        """The same on the monotonic clock, so that a wall clock that jumps ends no connection."""
+        """The expiries on the monotonic clock, so that a jumping wall clock ends no connection."""
         self._next_expiry = inf
 
     def observe(self, contexts: Iterable[tuple[ssl.SSLContext | None, Terms]]) -> None:

@@ -36,10 +36,10 @@ def _servers(meta: Meta) -> set[str]:
     return {peer.id for peer in meta.configuration.servers} if meta.configuration else set()
 
 
-def _is_pruned_by(meta: Meta | None, own: Meta) -> bool:
+def _is_pruned_by(meta: Meta | None, cluster: Meta) -> bool:
     """A cluster that has an ID leaves the files without one to its operator."""
-    is_unnamed = meta is not None and own.cluster_id and not meta.cluster_id
-    return is_same_cluster(meta, own) and not is_unnamed
+    is_unnamed = meta is not None and cluster.cluster_id and not meta.cluster_id
+    return is_same_cluster(meta, cluster) and not is_unnamed
 
 
 def expired(files: Mapping[str, Meta | None], own: Meta, retain: int) -> list[str]:

@@ -41,7 +41,7 @@ class HTTPRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def description(self) -> str:
-        """How the check's output begins. Whoever may discover the service reads the output."""
+        """The start of the check's output, which every reader of the service sees."""
         return f"HTTP {self.method} {shown_url(self.url)}"
 
 

@@ -76,7 +76,7 @@ class ServerAdmission:
     # -- new servers -------------------------------------------------------------------------------
 
     async def admitted(self, candidates: Sequence[ServerInfo]) -> list[ServerInfo]:
-        """Those of ``candidates`` that may join Raft. They have just answered a call."""
+        """The ``candidates`` that may join Raft. They have just answered a call."""
         eligible = list(filter(self._is_eligible, candidates))
         verdicts = await asyncio.gather(*(self._admit(each) for each in eligible))
         return [each for each, is_admitted in zip(eligible, verdicts, strict=True) if is_admitted]

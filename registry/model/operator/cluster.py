@@ -192,7 +192,7 @@ class AdmitServer(OperatorRequest, frozen=True, tag="AdmitServer"):
     since_rpc = 16
 
     name: str
-    """Its name in the LAN pool, or for a server of another datacenter in the WAN pool."""
+    """The server's name in the LAN pool, or in the WAN pool if it is of another datacenter."""
 
 
 class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):

@@ -163,9 +163,9 @@ def _passed_listeners() -> list[Address]:
     return listeners_among(inherited_descriptors(withheld=()))
 
 
-def other_listeners(plan: RunPlan, own: Address) -> list[str]:
-    """The addresses at which other programs use the port of ``own``, before ours has started."""
-    return listening_hosts(own.port) if _is_opened_by_program(plan, own) else []
+def other_listeners(plan: RunPlan, address: Address) -> list[str]:
+    """The hosts at which other programs use the port of ``address``, before ours has started."""
+    return listening_hosts(address.port) if _is_opened_by_program(plan, address) else []
 
 
 def _is_opened_by_program(plan: RunPlan, own: Address) -> bool:

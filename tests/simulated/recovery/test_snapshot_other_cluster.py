@@ -29,7 +29,7 @@ SCHEDULED = {
 }
 
 
-async def stranger(cluster):
+async def foreign_snapshot(cluster):
     """The snapshot of a second cluster with the same datacenter name, whose server is ``other``."""
     await cluster.start("other", **ALONE)
     await cluster.until_ready("other")
@@ -62,7 +62,7 @@ async def test_every_agent_refuses_it_without_the_flag(cluster):
     await cluster.start_client()
     await cluster.until_ready()
     names = list(cluster.agents)
-    foreign = (await stranger(cluster), consul_snapshots.archive())
+    foreign = (await foreign_snapshot(cluster), consul_snapshots.archive())
     for name in names:
         for archive in foreign:
             assert await is_refused(cluster, archive, name)
@@ -80,7 +80,7 @@ async def test_every_agent_refuses_it_without_the_flag(cluster):
 @simulated(1)
 async def test_the_leader_refuses_it_for_an_agent_that_does_not_ask_first(cluster):
     async def chunks():
-        yield await stranger(cluster)
+        yield await foreign_snapshot(cluster)
 
     assert await cluster.writes("s0", "orders")
     with pytest.raises(Refused):
@@ -120,7 +120,7 @@ AGENT = {"NodeIdentities": [{"NodeName": "s0", "Datacenter": "dc1"}]}
 )
 @simulated(1, **MANAGED, **SEEDED)
 async def test_only_what_users_wrote_needs_the_flag(cluster, method, path, body, is_protected):
-    archive = await stranger(cluster)
+    archive = await foreign_snapshot(cluster)
     assert not await is_refused(cluster, archive)
     await cluster.manage(method, path, body)
     assert await is_refused(cluster, archive) == is_protected
@@ -138,7 +138,7 @@ async def test_a_rebuilt_cluster_accepts_the_backups_of_all_its_predecessors(clu
     await cluster.until_ready()
     for archive in archives:  # an old one does not make the cluster forget the later IDs
         await cluster.manage("PUT", RESTORE, archive)
-    assert await is_refused(cluster, await stranger(cluster))
+    assert await is_refused(cluster, await foreign_snapshot(cluster))
 
 
 @simulated(1, **MANAGED, primary_datacenter="dc1")
@@ -160,7 +160,7 @@ async def test_a_rebuilt_secondary_needs_no_flag_for_what_it_has_replicated(clus
 
 @simulated(1)
 async def test_a_cluster_that_began_as_a_copy_and_its_original_stay_apart(cluster):
-    await cluster.call("s0", "PUT", RESTORE, await stranger(cluster))
+    await cluster.call("s0", "PUT", RESTORE, await foreign_snapshot(cluster))
     await asyncio.sleep(1)
     assert await is_refused(cluster, await cluster.snapshot("other"))
     assert await is_refused(cluster, await cluster.snapshot("s0"), at="other")

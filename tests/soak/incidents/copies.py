@@ -16,7 +16,7 @@ An agent that alone lists the copy takes over 30 s to find that it has failed, s
 confirms the suspicion. It then keeps the name for 30 s more.
 """
 MOVE_WITHIN = 15.0
-"""The same for an original that has moved, if no copy has ever had its place."""
+"""Seconds until an original that has moved is back, if no copy has ever had its place."""
 
 
 class Copies:

@@ -66,7 +66,7 @@ class Plan(Record, frozen=True, kw_only=True):
     unknown_added: tuple[str, ...] = ()
     """The names that match no known service, in the intentions that the draft adds or changes."""
     unknown_removed: tuple[str, ...] = ()
-    """The same, in the intentions that it removes or changes."""
+    """The unknown names in the intentions that the draft removes or changes."""
 
 
 @route(
