@@ -53,7 +53,6 @@ class Diagnosis(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True
     """The response of the doctor endpoint."""
 
     checks: tuple[Check, ...]
-    response_form: str = ""
 
 
 @command("doctor", http=Http.SERVER)
@@ -83,8 +82,6 @@ def doctor(agent: HTTPClient, all: bool, format: str) -> int:
     if as_json:
         echo_data(to_json(msgspec.to_builtins(diagnosis)))
     else:
-        if all and diagnosis.response_form:
-            echo(diagnosis.response_form, "")
         _print(diagnosis.checks, with_all=all)
     statuses = {check.status for check in diagnosis.checks}
     return EXIT_ERROR if "error" in statuses else EXIT_WARNING if "warning" in statuses else 0

@@ -281,8 +281,8 @@ class AgentConfig(Section, frozen=True):
     http_config: HTTPConfig = HTTPConfig()
     api_compatibility: Annotated[
         str,
-        Key("`1.22` gives [today's Consul's answers](deviations.md#api_compatibility)."),
-    ] = "1.8"
+        Key("Only `1.22` is accepted, and the key can be left out."),
+    ] = "1.22"
     ui_config: UIConfig = UIConfig()
     enable_debug: Annotated[bool, Key("Serve pprof.", default="false; true in dev mode")] = False
     disable_http_unprintable_char_filter: Annotated[
@@ -378,9 +378,6 @@ class AgentConfig(Section, frozen=True):
 
     dev_join_timeout: float = 0.0
     """Seconds after which a dev server bootstraps without its silent join addresses; 0 is never."""
-
-    has_api_compatibility: bool = False
-    """Whether ``api_compatibility`` was set, so that an import from Consul does not select it."""
 
     has_default_policy: bool = False
     """Whether ``acl.default_policy`` was set. A server with ACLs does not start without it."""

@@ -71,7 +71,6 @@ def build(
         config,
         **resolved,
         dev=dev,
-        has_api_compatibility="api_compatibility" in merged,
         has_default_policy=lookup(merged, "acl.default_policy") is not None,
         has_token_persistence=lookup(merged, "acl.enable_token_persistence") is not None,
         services=tuple(definitions.service(found) for found in services),

@@ -19,7 +19,6 @@ Route: TypeAlias = Callable[[str], str]
 LOOPBACK: Final = "127.0.0.1"
 
 SECURE: Final[Mapping[str, object]] = {
-    "api_compatibility": "1.22",
     "connect.enabled": True,
     "leave_on_terminate": False,
     "ports.grpc": 8502,

@@ -109,8 +109,12 @@ def _cidrs(config: AgentConfig) -> Iterator[str]:
             yield f"{path} takes networks such as 10.0.0.0/8, not {', '.join(wrong)}"
     if not _PATH_PREFIX.fullmatch(prefix := config.http_config.path_prefix):
         yield f"http_config.path_prefix: {prefix!r} is not of the form /name, or starts with /v1"
-    if config.api_compatibility not in {"1.8", "1.22"}:
-        yield f'api_compatibility is "{config.api_compatibility}"; use "1.8" or "1.22"'
+    if config.api_compatibility != "1.22":
+        yield (
+            f'api_compatibility is "{config.api_compatibility}", but agents give only the '
+            'responses of Consul 1.22. Set "1.22" with Lictor 0.6.0, test your programs, and then '
+            "upgrade."
+        )
     for origin in config.http_config.trusted_origins:
         if not _ORIGIN.fullmatch(origin):
             yield f"http_config.trusted_origins: {origin!r} is not of the form scheme://host[:port]"

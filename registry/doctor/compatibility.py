@@ -19,18 +19,6 @@ from lictor.shell import command_line
 from .facts import Facts, Finding, known, warning
 
 
-def response_form(node: str, setting: str, imported_minor: int) -> str:
-    """Which responses an agent gives, and why. ``setting`` is empty if it was not given."""
-    if setting:
-        version, reason = setting, "its api_compatibility says so"
-    elif imported_minor:
-        version = f"1.{imported_minor}"
-        reason = "the cluster was imported from that version, and api_compatibility is not set"
-    else:
-        version, reason = "1.8", "api_compatibility is not set"
-    return f"The agent {node} responds in the form of Consul {version}, because {reason}."
-
-
 def wide_wildcards(facts: Facts) -> Iterator[Finding]:
     """No gateway has a wide wildcard."""
     for entry in metered(known(facts.entries)):

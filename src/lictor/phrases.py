@@ -291,8 +291,7 @@ SESSION_ENDED: Final = "Session '{id}' is invalid"
 # The leader or an agent writes these. Existing records have them, and scripts find a token or a
 # check by them.
 
-INITIAL_TOKEN: Final = "Master Token"  # noqa: S105 - not a secret
-LATER_INITIAL_TOKEN: Final = "Initial Management Token"  # noqa: S105 - not a secret
+INITIAL_TOKEN: Final = "Initial Management Token"  # noqa: S105 - not a secret
 BOOTSTRAP_TOKEN: Final = "Bootstrap Token (Global Management)"  # noqa: S105 - not a secret
 LOGIN_TOKEN: Final = "token created via login"  # noqa: S105 - not a secret
 SIDECAR_CHECK: Final = "Connect Sidecar Listening"

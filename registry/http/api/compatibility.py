@@ -57,7 +57,6 @@ from lictor.registry.model.questions.acl import (
     ReadToken,
 )
 from lictor.registry.model.questions.base import Question
-from lictor.registry.model.server_tags import ACL_CHANGED_MINOR
 from lictor.registry.queries.answer import Answer
 
 from .acl.routes import stored_record
@@ -85,12 +84,6 @@ def adapted(route: Route) -> Route | None:
         return route
     handler = wraps(route.handler)(partial(change, route.handler))
     return replace(route, handler=handler, local_acl=route.local_acl or change is _needs_read)
-
-
-def adapted_to(minor: int, route: Route) -> Route | None:
-    """``route`` for a fleet that comes from this ``minor`` version of Consul, 11 or later."""
-    is_changed = minor >= ACL_CHANGED_MINOR or route.path.startswith(_CHANGED_EARLY)
-    return adapted(route) if is_changed else route
 
 
 def _reworded(error: RegistryError) -> RegistryError:
@@ -377,9 +370,6 @@ REMOVED: Final = tuple(
     for name in ("create", "update", "destroy/", "info/", "clone/", "list", "rules/translate")
 )
 """The paths of legacy tokens, as prefixes."""
-
-_CHANGED_EARLY: Final = (*REMOVED, "/v1/agent/service/", "/v1/agent/check/", "/v1/discovery-chain/")
-"""The paths that Consul changed before 1.15, whose clients fail on the later answers for ACLs."""
 
 _read_policy: Final = partial(_read_acl, 404, "Requested policy")
 _read_token: Final = partial(_read_acl, 403, "token")

@@ -73,10 +73,6 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Where scratch files go; empty for the system's temporary directory."""
     version: str = COMPATIBLE_VERSION
     """The Consul version reported to clients."""
-    api_compatibility: str = "1.8"
-    """The Consul version whose answers are given where 1.8 and 1.22 differ."""
-    has_api_compatibility: bool = False
-    """Whether that was set."""
     server: bool = True
     """Whether this agent is a server."""
     replaces_consul: bool = False

@@ -130,8 +130,6 @@ class ServerContext:
     audit: AuditReporter | None = None
     scrape_listeners: list[Callable[[], None]] = field(default_factory=list)
     """Called before the metrics are collected for Prometheus."""
-    imported_minor: Callable[[], int] = int
-    """The minor version of the imported Consul that responses follow; 0 if there is none."""
 
     async def default_allow(self) -> bool:
         """The decision if no intention matches: the stricter of this agent's and the servers'.

@@ -95,14 +95,6 @@ class Dispatcher:
         self.refusal: Reply | None = None
         """If set, the reply to every request."""
 
-    def use_router(self, router: Router) -> None:
-        """Route later requests with ``router``, and drop the responses of the former routes."""
-        context = self._context
-        self._resolver = RouteResolver(
-            router, context.config, lambda: context.servers_default.denies
-        )
-        self._cache.trim(0)
-
     def begin(self, sent: Message) -> Work:
         """The cached response to ``sent``, or its refusal, or the work that leads to a response.
 

@@ -20,7 +20,7 @@ from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.last_known import LastKnown
 from lictor.registry.backend.interface import Backend
 from lictor.registry.client.servers_default import ServersDefault
-from lictor.registry.http.api.compatibility import adapted, adapted_to
+from lictor.registry.http.api.compatibility import adapted
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import DNSExplainer, HTTPConfig, ProcessAccess
@@ -85,8 +85,7 @@ class HTTPServer:
             budget=runtime.caches,
             max_entries=MAX_ENTRIES if config.answer_lane else 0,
         )
-        self._groups, self._imported_minor = tuple(groups), 0
-        self.router = Router(self._groups, adapted if config.api_compatibility == "1.22" else None)
+        self.router = Router(groups, adapted)
         local = config.max_connections_per_local_client
         self.connection_limiter = ConnectionLimiter(
             runtime.clock,
@@ -132,7 +131,6 @@ class HTTPServer:
             process=process,
             names=names,
             openapi=lru_cache(lambda: document(self.router.rows, version=__version__)),
-            imported_minor=lambda: self._imported_minor,
             cache=self.cache,
             last_known=last_known,
             workers=self.workers,
@@ -172,13 +170,6 @@ class HTTPServer:
         """Add a Unix socket whose callers count as 127.0.0.1, for limits, rules and the audit."""
         factory = partial(self._prepare(), address="127.0.0.1")
         self._listeners.append(await self._runtime.network.serve_stream(factory, path, 0))
-
-    def respond_as(self, minor: int) -> None:
-        """Give the responses of this ``minor`` version of Consul from now on; 0 changes nothing."""
-        if minor and minor != self._imported_minor:
-            self._imported_minor = minor
-            self.router = Router(self._groups, partial(adapted_to, minor))
-            self._dispatcher.use_router(self.router)
 
     def admit(self, limit: int, local_limit: int | None = None) -> None:
         """Limit each client address to ``limit`` connections from now on; 0 for no limit.

@@ -78,7 +78,6 @@ class TokenLifecycle:
         datacenter: str,
         web: HTTPClient,
         management: str = "",
-        management_description: str = phrases.INITIAL_TOKEN,
         directory: Path | None = None,
         is_primary: bool = True,
         primary_datacenter: str = "",
@@ -103,7 +102,7 @@ class TokenLifecycle:
         self._is_primary = is_primary
         self._primary_datacenter = primary_datacenter or datacenter
         self._validator: LoginValidator | None = None
-        self._management = self._first(management, management_description) if management else None
+        self._management = self._first(management, phrases.INITIAL_TOKEN) if management else None
         self._is_management_valid = False
         self._valid_before_restore: bool | None = None
         self._seeds: tuple[str, ...] = ()

@@ -11,7 +11,6 @@ import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
-from lictor import phrases
 from lictor.raft.config import RaftConfig
 from lictor.raft.node.node import Node
 from lictor.raft.storage.interfaces import Storage
@@ -283,11 +282,6 @@ def _token_lifecycle(
         web=RealHTTPClient(),
         log_time=replica.next_log_time,
         management="" if replicates_tokens(config) else config.acl.tokens.initial_management,
-        management_description=(
-            phrases.LATER_INITIAL_TOKEN
-            if config.api_compatibility == "1.22"
-            else phrases.INITIAL_TOKEN
-        ),
         directory=directory,
         is_primary=not replicates_tokens(config),
         primary_datacenter=config.primary_datacenter,

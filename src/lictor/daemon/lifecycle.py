@@ -218,17 +218,12 @@ class RunningAgent:
             cluster = self.role.build_cluster(parts, wan, self.host.reporter.health)
         self.cluster = self.host.cluster = cluster
         self.host.reporter.measure = cluster.measurements
-        cluster.on_server_change = self._on_server_change
+        cluster.on_server_change = self.credentials.notice_servers
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)
         if self.role is not None:
             self.migration = self.role.start_migration(pool)
         self.credentials.start()
-
-    def _on_server_change(self) -> None:
-        self.credentials.notice_servers()
-        if not self.config.has_api_compatibility:
-            self._http.respond_as(max((it.imported_minor for it in self.servers()), default=0))
 
     def _on_lan_event(self, event: Event) -> None:
         assert self.cluster is not None

@@ -96,11 +96,9 @@ def rules(config: AgentConfig) -> PrefixFilter:
 
 
 def names(config: AgentConfig) -> MetricNames:
-    """Metric naming. Gauges include the host name; in Consul 1.8 only if they are exported."""
+    """Metric naming. Gauges include the host name, unless that is disabled."""
     telemetry = config.telemetry
-    leave = telemetry.prometheus_retention_time > 0 or sinks(config)
-    has_host = leave or config.api_compatibility == "1.22"
-    host = platform.node() if has_host and not telemetry.disable_hostname else ""
+    host = "" if telemetry.disable_hostname else platform.node()
     return MetricNames(
         prefix=telemetry.metrics_prefix,
         host=host,
@@ -161,8 +159,6 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         node_id=node_id,
         data_dir="" if config.dev else config.data_dir,
         version=config.version,
-        api_compatibility=config.api_compatibility,
-        has_api_compatibility=config.has_api_compatibility,
         server=config.server,
         replaces_consul=bool(config.consul_data_dir),
         pretty=config.dev,

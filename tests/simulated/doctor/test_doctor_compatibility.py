@@ -3,9 +3,7 @@
 import asyncio
 
 import pytest
-from support import consul_snapshots as saved
 from support.simulated_acl import MANAGED, READER, ROOT, grant, with_acls
-from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
 from lictor.registry.model.acl import ACLPolicy
@@ -49,22 +47,6 @@ async def test_a_stored_policy_with_two_values_stays_valid_and_is_reported(clust
     assert await cluster.status("s0", "PUT", "/v1/kv/a", token=token) == 200
     assert await reported(cluster, "policy-repeats-key", ROOT) == {"old"}
     assert await reported(cluster, "policy-repeats-key", token) == "skipped"
-
-
-@simulated(1)
-async def test_the_full_report_has_the_form_of_the_agent(cluster, monkeypatch, capfd):
-    async def report(name):
-        await asyncio.sleep(5)
-        return (await cli(cluster, "doctor", "-all", at=name)).text
-
-    cli = SimulatedCLI(monkeypatch, capfd)
-    await cluster.start_client(api_compatibility="1.22")
-    assert "Consul 1.8" in await report("s0")
-    server = saved.SERVICE | {"Service": "consul", "Meta": {"version": "1.14.4"}}
-    records = saved.record(0, saved.NODE), saved.record(0, saved.NODE | {"Service": server})
-    assert await cluster.status("s0", "PUT", "/v1/snapshot", saved.archive(*records)) == 200
-    assert "Consul 1.14" in await report("s0")
-    assert "Consul 1.22" in await report("c")
 
 
 @pytest.mark.parametrize("deny", ['key_prefx "secret/"', 'key_prefix "secret/*"'])

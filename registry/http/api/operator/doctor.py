@@ -17,7 +17,6 @@ from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.doctor.checks import run_checks
-from lictor.registry.doctor.compatibility import response_form
 from lictor.registry.doctor.facts import CheckResult, Facts, ManagedHosts, Member, Unknown
 from lictor.registry.doctor.outcomes import called_datacenters
 from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
@@ -74,8 +73,6 @@ class Diagnosis(TypedDict):
 
     Checks: list[CheckResult]
     """The result of each check, also of those that passed."""
-    ResponseForm: str
-    """Which version of Consul the responses of this agent follow, and why, as a sentence."""
 
 
 @route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor", forward="reads")
@@ -91,10 +88,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         if (tokens := context.tokens) and tokens.is_root(request.secret):
             context = replace(context, server=context.server.with_token(tokens.dns))
         checks = await request.offload(run_checks, await _read_facts(context, authorizer))
-    config = request.config
-    setting = config.api_compatibility if config.has_api_compatibility else ""
-    form = response_form(config.node_name, setting, request.context.imported_minor())
-    return Reply.of({"Checks": checks, "ResponseForm": form})
+    return Reply.of({"Checks": checks})
 
 
 async def leader_facts(context: ServerContext) -> Facts:
