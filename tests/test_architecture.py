@@ -439,13 +439,3 @@ def test_there_is_no_import_cycle_outside_the_raft_core():
 def test_the_search_for_cycles_finds_the_one_in_the_raft_core():
     with pytest.raises(graphlib.CycleError, match=r"lictor\.raft\.core"):
         graphlib.TopologicalSorter(import_graph()).prepare()
-
-
-def test_compatibility_import_paths_are_not_used_inside_the_project():
-    kept = {
-        module_of(path)
-        for path in MODULES
-        if path.read_text(encoding="utf-8").startswith('"""Compatibility import path')
-    }
-    assert kept
-    assert {name for name, imports in import_graph().items() if imports & kept} == set()

@@ -1,9 +1,9 @@
 """Click commands and groups with Go-style flag parsing and our own help layout.
 
 A command is a function with one parameter for each :func:`~lictor.cli.console.flags.flag`. If it
-takes connection flags, it also gets ``agent``: the :class:`~lictor.cli.api.client.Client` they
-describe. It refuses positional arguments unless it declares ``max_args``, and then gets them as
-``args``. Its docstring is what ``-h`` prints: what the command does, then an example or two.
+takes connection flags, it also gets ``agent``: the :class:`~lictor.client.http.blocking.HTTPClient`
+they describe. It refuses positional arguments unless it declares ``max_args``, and then gets them
+as ``args``. Its docstring is what ``-h`` prints: what the command does, then an example or two.
 
     kv = Group("kv", help="...")
 

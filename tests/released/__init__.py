@@ -1,5 +1,6 @@
-"""The names that releases have offered, in lists that ``python -m released COMMIT`` generates."""
+"""The names in the last release's manual, in lists that ``python -m released COMMIT`` generates."""
 
+import tomllib
 from pathlib import Path
 
 FOLDER = Path(__file__).parent
@@ -12,10 +13,10 @@ def recorded(kind):
     return {subject: set(details.split()) for subject, _, details in rows}
 
 
-def is_internal(subject):
-    """Whether a Python name is one that no further release may offer. Settings are not."""
-    is_setting = subject.startswith("lictor.registry.config:AgentConfig")
-    return subject.startswith(("lictor.registry", "lictor.cli.", "lictor.cli:")) and not is_setting
+def announced(kind):
+    """The removed names of ``kind``, or the changed ``"answers"``, that ``breaks.toml`` lists."""
+    breaks = tomllib.loads((FOLDER / "breaks.toml").read_text(encoding="utf-8"))
+    return sorted(name for entry in breaks.values() for name in entry.get(kind, ()))
 
 
 def missing(released, current):

@@ -13,30 +13,47 @@ from pathlib import Path
 
 import lictor
 
-PACKAGE = Path(lictor.__file__).parent
-ROOT = PACKAGE.parents[1]
+ROOT = Path(lictor.__file__).parents[2]
+
+PUBLIC_MODULES = (
+    "client", "client.aiohttp_resolver", "client.httpx_transport", "client.requests_adapter",
+    "connect.client", "testing",
+    "raft.config", "raft.errors", "raft.machine", "raft.membership", "raft.node", "raft.simulation",
+    "raft.storage", "raft.transport", "raft.transport.handshake", "runtime.system",
+)  # fmt: skip
+"""The modules of ``lictor`` that the manual or an example imports."""
 
 
 def python():
-    """``module:name`` and ``module:Class.member`` of the offered modules, with parameters."""
+    """``module:name`` and ``module:Class.member`` of the public modules, with parameters."""
     found = {}
-    for name in offered_modules():
-        module = import_module(name)
+    for name in PUBLIC_MODULES:
+        module = import_module(f"lictor.{name}")
         found |= described(module, offered_names(module))
     return found
 
 
-def offered_modules():
-    """The modules with an ``__all__``, and those that the manual or an example names."""
-    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.py")]
-    text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
-    named = {*re.findall(r"\blictor(?:\.[a-z]\w*)+", text), "lictor.cli.main"}  # the entry point
-    for folder in PACKAGE.iterdir():  # some are links, which a glob does not follow
-        for path in folder.rglob("*.py"):
-            parts = path.relative_to(PACKAGE.parent).with_suffix("").parts
-            name = ".".join(parts).removesuffix(".__init__")
-            if name in named or "\n__all__" in path.read_text(encoding="utf-8"):
-                yield name
+def in_manual(python_names):
+    """The ``python_names`` that an example spells, or the code in a page about their library."""
+    raft_words = words_in("docs/design/raft.md", "examples/raft_dictionary.py")
+    other_words = words_in("README.md", "docs/**/python*.md", "examples/**/*.py")
+
+    def is_shown(subject):
+        module, _, name = subject.partition(":")
+        words = raft_words if module.startswith(("lictor.raft", "lictor.runtime")) else other_words
+        # the manual lists the error codes by their values
+        return name.startswith("ErrorCode.") or name.rpartition(".")[2] in words
+
+    return {subject: details for subject, details in python_names.items() if is_shown(subject)}
+
+
+def words_in(*patterns):
+    """The words in the matching programs, and in the code of the matching pages."""
+    code = []
+    for path in (path for pattern in patterns for path in ROOT.glob(pattern)):
+        text = path.read_text(encoding="utf-8")
+        code += [text] if path.suffix == ".py" else re.findall(r"(?s)```.*?```|`[^`]+`", text)
+    return set(re.findall(r"\w+", "\n".join(code)))
 
 
 def offered_names(module):
@@ -150,4 +167,6 @@ def metrics():
 KINDS = {each.__name__: each for each in (python, client, settings, flags, metrics)}
 
 if __name__ == "__main__":
-    json.dump({kind: KINDS[kind]() for kind in sys.argv[1:]}, sys.stdout)
+    sys.path.append(str(ROOT / "tests"))  # for the release's `docgen`
+    lists = {kind: list_names() for kind, list_names in KINDS.items()}
+    json.dump(lists | {"python": in_manual(lists["python"])}, sys.stdout)

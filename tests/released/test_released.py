@@ -1,34 +1,14 @@
-"""Every name that a release has offered still exists."""
-
-from importlib import import_module
+"""Every name in the last release's manual still exists, unless ``breaks.toml`` lists it."""
 
 import pytest
 
-from released import is_internal, missing, names, recorded
-
-PYTHON = recorded("python")
+from released import announced, missing, names, recorded
 
 
-@pytest.mark.parametrize("module", sorted({subject.split(":")[0] for subject in PYTHON}))
-def test_released_python_names_and_their_parameters_exist(module):
-    released = {key: value for key, value in PYTHON.items() if key.startswith(f"{module}:")}
-    top_level = {key.split(":")[1].split(".")[0] for key in released}
-    imported = import_module(module)
-    assert missing(released, names.described(imported, top_level)) == []
-    if hasattr(imported, "__all__"):
-        assert top_level <= set(names.offered_names(imported))
-
-
-def test_the_internal_packages_offer_no_new_name():
-    """An ``__all__``, or a module's name in the manual, offers names. Classes may gain members."""
-    new = (it for it in names.python() if is_internal(it) and it not in PYTHON)
-    assert [it for it in new if "." not in it.partition(":")[2]] == []
-
-
-@pytest.mark.parametrize("kind", [kind for kind in names.KINDS if kind != "python"])
+@pytest.mark.parametrize("kind", names.KINDS)
 def test_released_names_exist(kind):
     assert recorded(kind)
-    assert missing(recorded(kind), names.KINDS[kind]()) == []
+    assert missing(recorded(kind), names.KINDS[kind]()) == announced(kind)
 
 
 def test_a_removal_is_reported_and_an_addition_is_not():

@@ -1,7 +1,7 @@
-"""What releases answered to requests and commands; ``python -m released.answers`` records it.
+"""The last release's answers to requests and commands, from ``python -m released.answers``.
 
-Each line of ``COMMIT.jsonl.xz`` has a step, and its answer in each of ``MODES``. The steps are
-replayed from there, so a change of the samples affects only later recordings.
+Each line of the recording has a step and its answer. The steps are replayed from there, so a change
+of the samples affects only the next recording.
 """
 
 import json
@@ -9,19 +9,14 @@ import lzma
 from pathlib import Path
 
 FOLDER = Path(__file__).parent
-MODES = ("default", "1.22")
+RECORDING = FOLDER / "recording.jsonl.xz"
 
 
-def recordings():
-    """By commit, the rows of its recording."""
-    return {
-        path.name.partition(".")[0]: list(
-            map(json.loads, lzma.decompress(path.read_bytes()).splitlines())
-        )
-        for path in sorted(FOLDER.glob("*.jsonl.xz"))
-    }
+def load():
+    """The recorded steps, each with its answer."""
+    return list(map(json.loads, lzma.decompress(RECORDING.read_bytes()).splitlines()))
 
 
-def save(commit, rows):
+def save(rows):
     text = "".join(json.dumps(row, separators=(",", ":")) + "\n" for row in rows)
-    (FOLDER / f"{commit}.jsonl.xz").write_bytes(lzma.compress(text.encode()))
+    RECORDING.write_bytes(lzma.compress(text.encode()))

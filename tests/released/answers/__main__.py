@@ -8,26 +8,23 @@ from tempfile import TemporaryDirectory
 from formats.values import differences
 from support.releases import export, python_of
 
-from . import MODES, save
+from . import save
 from .player import label, play
 from .steps import all_steps
 
 parser = argparse.ArgumentParser(prog="python -m released.answers", description=__doc__)
 parser.add_argument("commit")
 commit = parser.parse_args().commit
-steps, columns = list(all_steps()), []
+steps = list(all_steps())
 with TemporaryDirectory() as scratch:
     export(commit, source := Path(scratch, "source"))
-    python = python_of(source)
-    for mode in MODES:
-        first, second = (play(steps, mode, Path(scratch, mode, run), python) for run in "ab")
-        varying = [
-            f"{mode} {label(step)} varies: {list(differences(one, other))}"
-            for step, one, other in zip(steps, first, second, strict=True)
-            if one != other
-        ]
-        if varying:
-            sys.exit("\n".join(varying))
-        columns.append(first)
-save(commit, zip(steps, *columns, strict=True))
-print(f"{len(steps)} steps recorded in {len(MODES)} modes")
+    first, second = (play(steps, Path(scratch, run), python_of(source)) for run in "ab")
+varying = [
+    f"{label(step)} varies: {list(differences(one, other))}"
+    for step, one, other in zip(steps, first, second, strict=True)
+    if one != other
+]
+if varying:
+    sys.exit("\n".join(varying))
+save(zip(steps, first, strict=True))
+print(f"{len(steps)} steps recorded")

@@ -33,10 +33,9 @@ def label(step):
     return f"{step['caller']}: {' '.join(what.split())}"
 
 
-def play(steps, mode, directory, python=(sys.executable, "-P")):
+def play(steps, directory, python=(sys.executable, "-P")):
     """The answer to each step, in normal form."""
-    setting = [] if mode == "default" else [f'-hcl=api_compatibility = "{mode}"']
-    arguments = [MESH, SETTINGS, FIXED_NODE_ID, *setting]
+    arguments = [MESH, SETTINGS, FIXED_NODE_ID, '-hcl=api_compatibility = "1.22"']
     agent = Agent(OWN_NODE, [*python, "-m", "lictor.cli.main"], directory, arguments)
     answers, kept = [], {}
     try:

@@ -1,1 +1,0 @@
-"""Holds only a compatibility import path."""
