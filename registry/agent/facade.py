@@ -13,7 +13,6 @@ from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
 from lictor.connect.traffic.telemetry import ProxyReport, StreamStatus
-from lictor.registry.backend.membership import wide_servers, wildcard_rules
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.keyring import (
@@ -344,17 +343,6 @@ class AgentFacade(Agent):
         """The release of each member of the LAN, by name; empty for one that does not tell."""
         pool = self._pool(wan=False)
         return {} if pool is None else {it.name: release_of(it.tags) for it in pool.members()}
-
-    def wildcard_rules(self, datacenter: str) -> frozenset[bool]:
-        """The rules for a gateway's ``*`` that an import cannot change in ``datacenter``."""
-        pools = (pool for pool in (self._pool(), self._pool(wan=True)) if pool is not None)
-        found = ([it for it in pool.members() if it.tags.get("dc") == datacenter] for pool in pools)
-        return wildcard_rules(next(filter(None, found), ()))
-
-    def wide_servers(self) -> list[str]:
-        """The servers of this datacenter at which a gateway's ``*`` is wide."""
-        pool = self._pool()
-        return [] if pool is None else wide_servers(pool.members())
 
     def _pool(self, *, wan: bool = False) -> Pool | None:
         if self.cluster is None:

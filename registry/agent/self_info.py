@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from lictor.registry.membership.events import Member
-from lictor.registry.model.server_tags import OWN_TAGS
+from lictor.registry.model.server_tags import is_own_tag
 
 from .responses import AgentMember
 
@@ -21,7 +21,7 @@ def member(found: Member) -> AgentMember:
         name=found.name,
         addr=found.address,
         port=found.port,
-        tags={name: text for name, text in found.tags.items() if name not in OWN_TAGS},
+        tags={name: text for name, text in found.tags.items() if not is_own_tag(name)},
         status=int(found.status),
         protocol_min=found.protocol_min,
         protocol_max=found.protocol_max,

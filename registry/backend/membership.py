@@ -6,13 +6,12 @@ at once. So it gets a view, in which this agent is alone until gossip attaches i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
 from lictor.registry.errors import Refused, Unavailable
-from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.format_version import Since
-from lictor.registry.model.server_tags import API_COMPATIBILITY, FORMAT, NARROW, ServerInfo
+from lictor.registry.membership.events import Member
+from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import Area
 
 from .primary_view import PrimaryView
@@ -91,38 +90,3 @@ class MembershipView:
         if self._gossip is None:
             raise Unavailable("gossip is not running")
         self._gossip.fire(name, payload)
-
-
-def wildcard_rules(members: Iterable[Member]) -> frozenset[bool]:
-    """Whether a gateway's ``*`` is narrow, for each server at which no import can change that.
-
-    That is one where it is narrow, or one of an older release. Both values if no server is known.
-    """
-    servers = _servers(members)
-    if not servers:
-        return frozenset({False, True})
-    return frozenset(_is_narrow(each) for each in servers if _is_narrow(each) or _is_older(each))
-
-
-def has_narrow_server(members: Iterable[Member]) -> bool:
-    """Whether a gateway's ``*`` is narrow at any server."""
-    return any(map(_is_narrow, _servers(members)))
-
-
-def wide_servers(members: Iterable[Member]) -> list[str]:
-    """The names of the servers at which a gateway's ``*`` is wide."""
-    return sorted(each.name for each in _servers(members) if not _is_narrow(each))
-
-
-def _servers(members: Iterable[Member]) -> list[Member]:
-    present = (each for each in members if each.status is not MemberStatus.LEFT)
-    return [each for each in present if each.tags.get("role") == "consul"]
-
-
-def _is_narrow(server: Member) -> bool:
-    return NARROW in server.tags or server.tags.get(API_COMPATIBILITY) == "1.22"
-
-
-def _is_older(server: Member) -> bool:
-    version = server.tags.get(FORMAT, "")
-    return not version.isdecimal() or int(version) < Since.RECORDED_WILDCARDS

@@ -7,7 +7,7 @@ from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.serf.members import RECONNECT_TIMEOUT_TAG
 from lictor.registry.model.format_version import FORMAT_VERSION
-from lictor.registry.model.server_tags import API_COMPATIBILITY, FORMAT, MEMORY, RAFT_ID, RELEASE
+from lictor.registry.model.server_tags import FORMAT, MEMORY, RAFT_ID, RELEASE
 
 
 def agent_tags(
@@ -50,8 +50,6 @@ def agent_tags(
         MEMORY: memory_bytes >> 20,
     }
     tags |= {name: str(number) for name, number in numbers.items() if number > 0}
-    if config.api_compatibility != "1.8":
-        tags[API_COMPATIBILITY] = config.api_compatibility
     if config.read_replica:
         tags["nonvoter"] = tags["read_replica"] = "1"
     if config.bootstrap:

@@ -1,15 +1,9 @@
-"""What follows from older releases and from Consul: the form of responses, and wider access."""
+"""Stored policies that give wider access than they seem to. A new one would be refused."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from lictor.connect.discovery.config_entries import (
-    KIND_OF,
-    WILDCARD,
-    IngressGateway,
-    TerminatingGateway,
-)
 from lictor.registry.acl.policy import ineffective_denies, parse_rules, repeated_key
 from lictor.registry.errors import Refused
 from lictor.registry.hcl import MalformedHCL
@@ -17,23 +11,6 @@ from lictor.registry.limits.budget import metered
 from lictor.shell import command_line
 
 from .facts import Facts, Finding, known, warning
-
-
-def wide_wildcards(facts: Facts) -> Iterator[Finding]:
-    """No gateway has a wide wildcard."""
-    for entry in metered(known(facts.entries)):
-        if isinstance(entry, IngressGateway):
-            effect = "publishes services that are not in the mesh"
-        elif isinstance(entry, TerminatingGateway):
-            effect = "takes the callers of native services"
-        else:
-            continue
-        if WILDCARD in entry.linked_services() and (servers := known(facts.wide_servers)):
-            yield warning(
-                f"{KIND_OF[type(entry)]}/{entry.name}",
-                f"its * also {effect}, by the rule at {', '.join(servers)}",
-                'Name the services in the entry, or set api_compatibility = "1.22" on the servers.',
-            )
 
 
 def repeated_keys(facts: Facts) -> Iterator[Finding]:

@@ -159,8 +159,6 @@ class Facts:
     policies: Sequence[ACLPolicy] | Unknown = ()
     kubernetes_rules: Sequence[BindingRule] | Unknown = ()
     """The binding rules of the auth methods of the type ``kubernetes``."""
-    wide_servers: Sequence[str] | Unknown = ()
-    """The servers at which ``*`` in a gateway is wide."""
     hosts: ManagedHosts | Unknown | None = None
     """``None`` if the cluster does not manage its hosts."""
 

@@ -34,7 +34,6 @@ FAULTS: Final = {
     "server-port-open": "A server port admits unauthenticated agents",
     "acl-bootstrap-open": "Anyone can get a management token",
     "http-api-open": "An HTTP API accepts anonymous writes from other hosts",
-    "gateway-wildcard-wide": "A gateway has a wide wildcard",
     "policy-repeats-key": "A policy gives one key two values",
     "policy-deny-ineffective": "A policy has a deny without effect",
     "binding-rule-any-namespace": "A binding rule ignores Kubernetes namespaces",

@@ -35,11 +35,8 @@ def _newer_data(what: str, cause: Exception) -> StorageError:
 class FSM:
     """One server's replicated state and its answer cache."""
 
-    def __init__(
-        self, budget: CacheBudget | None = None, *, narrow_wildcards: bool = False
-    ) -> None:
+    def __init__(self, budget: CacheBudget | None = None) -> None:
         self.state = State()
-        self.state.narrow_wildcards = self._narrow_wildcards = narrow_wildcards
         self.answers = AnswerCache(self.state, budget=budget)
         self._listeners: list[Callable[[set[Topic]], None]] = []
         self._remote_tokens: RemoteTokens | None = None
@@ -158,7 +155,6 @@ class FSM:
         return swap
 
     def _replaced(self) -> None:
-        self.state.narrow_wildcards = self._narrow_wildcards
         self.state.remote_tokens = self._remote_tokens
         self.state.resolve_timer = self._resolve_timer
         self.answers.reset(self.state)

@@ -14,7 +14,6 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import NoLeader, Refused
-from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.forwarding import ForwardedResponse
@@ -27,16 +26,12 @@ from lictor.registry.model.operator.migration import (
     RecoverMigration,
     StartMigration,
 )
-from lictor.registry.model.server_tags import IMPORTED, NARROW
 from lictor.registry.queries.suspension import is_migration_operator
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.consul_owned import refusal
-from lictor.registry.state.imported_version import imported_minor
-from lictor.registry.state.mesh_config import has_narrow_wildcards
 from lictor.registry.state.permissions.check import PermissionCheck, management
-from lictor.registry.state.view import View
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -207,22 +202,7 @@ class MigrationEndpoint:
                 )
             )
 
-    def _advertise_import(self) -> None:
-        """Advertise the imported version of Consul, and wildcards that no setting narrows."""
-        state = self._server.machine.state
-        tags = {key: text for key, text in self._lan.tags.items() if key not in {IMPORTED, NARROW}}
-        if has_narrow_wildcards(View(state)) and not state.narrow_wildcards:
-            tags[NARROW] = "1"
-        if minor := imported_minor(state):
-            tags[IMPORTED] = str(minor)
-        if tags != self._lan.tags and not self._is_closed:
-            try:
-                self._lan.set_tags(tags)
-            except MembershipError as error:  # this runs while the log is applied
-                log.warning("consul's version not advertised", error=str(error))
-
     def _update(self) -> None:
-        self._advertise_import()
         migration = migration_of(self._server.machine.state)
         self._update_stale_clock(migration)
         if migration is not None and (migration.has_ended or self._is_closed):

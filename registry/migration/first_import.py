@@ -19,7 +19,6 @@ import msgspec
 import structlog
 
 from lictor.raft.errors import RaftError
-from lictor.registry.backend.membership import wildcard_rules
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import InvalidConfig, Refused, RegistryError
 from lictor.registry.membership.events import MemberStatus
@@ -176,7 +175,6 @@ class FirstImport:
             accept_loss=config.import_accept_loss,
             dry_run=False,
             datacenter=config.datacenter,
-            wildcard_rules=wildcard_rules(self._pool.members()),
         )
         try:
             await restore.run(read(), replicate)

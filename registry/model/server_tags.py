@@ -17,14 +17,6 @@ from .format_version import FORMAT_VERSION
 COMPATIBLE_VERSION: Final = "1.22.0"
 """The Consul version reported to clients by default; see ``docs/decisions/0003``."""
 
-FIRST_CHANGED_MINOR: Final = 11
-ACL_CHANGED_MINOR: Final = 15
-LATEST_MINOR: Final = 22
-"""Minor versions of Consul 1: the first with a 404 for unknown services and checks, the first with
-one for unknown ACL records, and the last whose responses Lictor gives."""
-NARROW_MINOR: Final = 14
-"""From this version on, every Consul has narrow wildcards in its gateways."""
-
 RAFT_ID: Final = "raft_id"
 FORMAT: Final = "lictor_format"
 CLUSTER_ID: Final = "lictor_cluster"
@@ -36,30 +28,7 @@ REBOOTING: Final = "lictor_reboot"
 RELEASE: Final = "lictor_v"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
-API_COMPATIBILITY: Final = "lictor_api"
-IMPORTED: Final = "lictor_from"
 IMPORTING: Final = "lictor_snap"
-NARROW: Final = "lictor_narrow"
-OWN_TAGS: Final = frozenset(
-    {
-        API_COMPATIBILITY,
-        FAILED_CHECKS,
-        RAFT_ID,
-        FORMAT,
-        CLUSTER_ID,
-        HOST_GENERATION,
-        HOST_KEY,
-        IMPORTED,
-        IMPORTING,
-        MEMORY,
-        NARROW,
-        PRIMARY,
-        REBOOTING,
-        RELEASE,
-        RESTARTING,
-    }
-)
-"""Lictor's own tags; hidden from clients."""
 
 NO_SNAPSHOT: Final = "0.0"
 """In the place of the Raft term and index of a waiting server's snapshot."""
@@ -91,8 +60,6 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it is a permanent non-voter."""
     host_generation: int = 0
     """That of its ``HostTrust``; 0 if the cluster does not manage its hosts."""
-    imported_minor: int = 0
-    """The minor version of the Consul that its state came from; 0 if it advertises none."""
     has_acls: bool = False
 
     @property
@@ -100,6 +67,11 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
         """``host:port`` for RPC and Raft."""
         host = f"[{self.address}]" if ":" in self.address else self.address
         return f"{host}:{self.port}"
+
+
+def is_own_tag(name: str) -> bool:
+    """Whether a tag is Lictor's own, also of another release. Clients are not shown those."""
+    return name == RAFT_ID or name.startswith("lictor_")
 
 
 def cluster_id_of(tags: Mapping[str, str]) -> int:
@@ -138,7 +110,6 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         port, raft_id = int(tags["port"]), int(tags[RAFT_ID])
         expect, format_version = int(tags.get("expect", "0")), int(tags.get(FORMAT, "2"))
         host_generation = int(tags.get(HOST_GENERATION, "0"))
-        imported_minor = int(tags.get(IMPORTED, "0"))
     except (KeyError, ValueError):
         return None
     if not 0 < port < 65536 or not 0 < raft_id < 1 << 63 or expect < 0:
@@ -157,6 +128,5 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         cluster_id=cluster_id_of(tags),
         read_replica="read_replica" in tags or "nonvoter" in tags,
         host_generation=host_generation,
-        imported_minor=imported_minor,
         has_acls=tags.get("acls") == "1",
     )

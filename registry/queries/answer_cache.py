@@ -50,8 +50,9 @@ MAX_RECENT: Final = 4096
 MAX_TOPICS: Final = 16_384
 """Topics per answer. Beyond it the answer depends on whole tables and is invalidated more often."""
 
-NARROW_VERSIONS: Final = 1 << 40
-"""Separates the versions of answers under the two rules for the wildcards of gateways."""
+WILDCARD_VERSIONS: Final = 1 << 40
+"""Added to the version of an answer that expands a gateway's ``*``. A server of 0.6.0 that links
+more services at the same index adds nothing, so no client mistakes one answer for the other."""
 
 MAX_CHANGES: Final = 32_768
 """Topics that are recorded during an evaluation. Beyond it anything may have changed."""
@@ -76,8 +77,8 @@ def _stamp(answer: Answer, view: View) -> None:
     answer.evaluated_at = view.state.index - view.state.offset
     highest = max(view.acl_index, view.index)
     answer.version = highest + view.acl_checksum
-    if view.has_narrow_wildcard:
-        answer.version += NARROW_VERSIONS
+    if view.has_wildcard:
+        answer.version += WILDCARD_VERSIONS
     if view.acl_index and not view.is_same_for_all:
         answer.data_index, answer.index = view.index, highest
 

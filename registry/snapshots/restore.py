@@ -7,7 +7,7 @@ has been decoded.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -60,13 +60,11 @@ class Upload:
         *,
         directory: Path | None,
         limit: int = STATE_LIMIT,
-        wildcard_rules: Container[bool] = (False,),
     ) -> None:
         """``directory`` holds the scratch files; ``limit`` is the state's size limit in bytes."""
         self._disk: Disk = runtime.disk
         self._directory = directory
         self._limit = limit
-        self._wildcard_rules = wildcard_rules
         self._file: BinaryIO | None = None
         self._unpacker: Unpacker | None = None
         self.meta = Meta()
@@ -185,7 +183,7 @@ class Upload:
                 reader.feed(chunk[start : start + CHUNK_BYTES])
                 yield True
         state = reader.finish()
-        self.differences = differences(state, self._wildcard_rules)
+        self.differences = differences(state)
         self.required_settings = list(required_settings(state))
         self.interruptions = list(interruptions(state))
         copied, self.has_intermediate = StateCopy(state), has_intermediate(state)

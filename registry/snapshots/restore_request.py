@@ -9,7 +9,7 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 
@@ -54,7 +54,6 @@ class Restore:
         accept_loss: bool,
         dry_run: bool,
         datacenter: str | None,
-        wildcard_rules: Container[bool],
         ask_leader: Callable[[Meta], Awaitable[str]] | None = None,
     ) -> None:
         """``directory`` holds the scratch files. With ``datacenter``, no other is accepted.
@@ -64,7 +63,7 @@ class Restore:
         self._ask_leader = ask_leader
         self._datacenter = datacenter
         self._runtime = runtime
-        self._upload = Upload(runtime, directory=directory, wildcard_rules=wildcard_rules)
+        self._upload = Upload(runtime, directory=directory)
         self._accept_loss = accept_loss
         self._dry_run = dry_run
         self.report = Report()

@@ -31,7 +31,6 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.errors import Refused
-from lictor.registry.model.migration.record import NARROW_WILDCARDS
 from lictor.registry.model.records import (
     AnyConfigEntry,
     CheckServiceNode,
@@ -166,7 +165,7 @@ def exported(view: View, peer: str) -> list[str]:
         if any(peer in {"", consumer.peer} for consumer in service.consumers or ())
     }
     if WILDCARD in names:
-        names.update(_typical_services(view, None))
+        names.update(typical_services(view, None))
     return sorted(names - {WILDCARD})
 
 
@@ -214,18 +213,20 @@ def chain_of(
 
 
 def gateway_services(
-    view: View, gateway: str, *, only: str | None = None, narrow: bool | None = None
+    view: View, gateway: str, *, only: str | None = None, wildcard: list[str] | None = None
 ) -> list[GatewayService]:
     """The services linked to ``gateway``, by name and port; wildcards are expanded.
 
     With ``only``, a wildcard stands for that service at most, and does not depend on all others.
-    ``narrow`` overrides the server's rule for wildcards. No command may depend on that rule.
+    With ``wildcard``, it stands for those names. No command may depend on what it stands for.
     """
     view.raise_index(view.state.config_entries.index)
     found: list[GatewayService] = []
     for kind in (INGRESS, TERMINATING):
         entry = view.get(view.state.config_entries, (kind, gateway.lower()))
-        expand = partial(_wildcard_services, view, kind, only, narrow=narrow)
+        expand = (
+            partial(_wildcard_services, view, kind, only) if wildcard is None else wildcard.copy
+        )
         if isinstance(entry, IngressGateway):
             found += _ingress_services(view, entry, expand)
         elif isinstance(entry, TerminatingGateway):
@@ -321,33 +322,20 @@ def external_destinations(view: View) -> list[str]:
     return [each.name for each in entries]
 
 
-def has_narrow_wildcards(view: View) -> bool:
-    """By the cluster's record. An older format has only the setting, and a migration's record."""
-    state = view.state
-    if view.get(state.features, NARROW_WILDCARDS) is not None or state.narrow_wildcards:
-        return True
-    return any(NARROW_WILDCARDS in each.known_losses for each in state.migration.rows.values())
-
-
-def _wildcard_services(
-    view: View, kind: str, only: str | None, *, narrow: bool | None
-) -> list[str]:
+def _wildcard_services(view: View, kind: str, only: str | None) -> list[str]:
     """The names that ``*`` stands for in a gateway of ``kind``, whatever their protocols.
 
-    A narrow wildcard has only the services in the mesh for an ingress gateway, and only those with
-    an instance that is not native for a terminating gateway. Both have the external destinations.
+    An ingress gateway gets the services in the mesh, and a terminating gateway those with an
+    instance that is not native. Both get the external destinations.
     """
-    if narrow is None:
-        narrow = view.has_narrow_wildcard = has_narrow_wildcards(view)
-    names = _typical_services(view, only, with_native=kind == INGRESS or not narrow)
+    view.has_wildcard = True
+    names = typical_services(view, only, with_native=kind == INGRESS)
     if kind == INGRESS:
-        if not narrow:
-            return names
         names = [name for name in names if view.by(view.state.services, "connect", name.lower())]
     return sorted({*names, *external_destinations(view)})
 
 
-def _typical_services(view: View, only: str | None, *, with_native: bool = True) -> list[str]:
+def typical_services(view: View, only: str | None, *, with_native: bool = True) -> list[str]:
     """The names of services that are neither proxies nor gateways, nor the servers themselves."""
     table = view.state.services
     view.raise_index(table.index)

@@ -407,8 +407,6 @@ class State:
         """By secret. Not replicated: the answer cache provides it."""
         self.resolve_timer: Stopwatch | None = None
         """Times the resolution of tokens on a server. It is not replicated either."""
-        self.narrow_wildcards = False
-        """Whether this server's settings narrow ``*`` in gateways. No command may read it."""
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:

@@ -26,7 +26,7 @@ class View:
         "acl_checksum",
         "acl_index",
         "filtered",
-        "has_narrow_wildcard",
+        "has_wildcard",
         "index",
         "is_same_for_all",
         "state",
@@ -43,8 +43,8 @@ class View:
         """Stands for the ACL records that were read from another datacenter, and have no index."""
         self.filtered = False
         """Whether ACLs removed something from the answer, and the caller may know that."""
-        self.has_narrow_wildcard = False
-        """Whether one was expanded. Another server may answer differently at the same index."""
+        self.has_wildcard = False
+        """Whether the ``*`` of a gateway was expanded."""
         self.is_same_for_all = False
         """Whether every token gets this value or is denied. The ACL records then stay out of the
         answer's index, which clients may use for a check-and-set."""

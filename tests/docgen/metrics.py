@@ -129,9 +129,9 @@ def declared():
 
 
 NOT_METRICS = {
-    "lictor_api", "lictor_cluster", "lictor_failed", "lictor_format", "lictor_from", "lictor_hosts",
-    "lictor_key", "lictor_memory", "lictor_primary", "lictor_reboot",
-    "lictor_narrow", "lictor_restart", "lictor_snap", "lictor_v",  # gossip tags
+    "lictor_cluster", "lictor_failed", "lictor_format", "lictor_hosts", "lictor_key",
+    "lictor_memory", "lictor_primary", "lictor_reboot", "lictor_restart", "lictor_snap",
+    "lictor_v",  # gossip tags
     "lictor_access_log_service", "lictor_ipv6", "lictor_proxyless", "lictor_service",
     "lictor_token",  # keys of an xDS node's metadata
 }  # fmt: skip

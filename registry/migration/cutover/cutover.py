@@ -17,18 +17,14 @@ from typing import Final, Protocol, TypeAlias
 
 import structlog
 
-from lictor.registry.backend.membership import wildcard_rules
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.limits.budget import offloaded
 from lictor.registry.migration import archives
 from lictor.registry.migration.context import Context
-from lictor.registry.migration.replication.losses import new_losses
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.migration import BeginCutover, CompleteCutover, FailCutover
 from lictor.registry.model.migration.cutover import MAX_HOLD, CutoverOptions
-from lictor.registry.model.migration.record import NARROW_WILDCARDS
 from lictor.registry.rpc.timeouts import within
-from lictor.registry.snapshots.consul.wildcards import added_links
 from lictor.registry.snapshots.losses import line
 
 from . import lock_delays, readiness, snapshot
@@ -216,21 +212,7 @@ class _Attempt:
         left = readiness.left_behind(self._context.state, members)
         unreplicated = self._context.problems.get("losses", ())
         objections = [*left, *map(line, delta.losses), *unreplicated, *differences]
-        objections += await self._added_links()
         readiness.require_accepted(objections, force=self._options.force)
-
-    async def _added_links(self) -> list[str]:
-        """What wildcards would begin to link at an older server, and the start did not accept."""
-        context = self._context
-        known = set(context.migration.known_losses)
-        if NARROW_WILDCARDS not in known or all(wildcard_rules(context.members())):
-            return []
-        fork = context.state.fork()
-        try:
-            added = await context.runtime.offload(lambda _: new_losses(added_links(fork), known))
-        finally:
-            fork.release()
-        return list(map(line, added))
 
     async def _give_up(self, reason: str) -> None:
         """Commit the failure, which also settles a switch whose outcome is unknown (I1)."""

@@ -19,12 +19,10 @@ from lictor.registry.model.hosts import name_problem
 from lictor.registry.model.migration.api import MigratingHost
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.quota import WARN_SHARE, mebibytes
-from lictor.registry.model.server_tags import FIRST_CHANGED_MINOR
 from lictor.registry.queries.token_resolver import shared_authorizer
 from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss
 from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.registry.state.commands.migration.restore import own_data
-from lictor.registry.state.imported_version import imported_minor, minor_of
 from lictor.registry.state.quota.owners import category_sizes
 from lictor.registry.state.store import State
 
@@ -52,7 +50,6 @@ class Target:
     hosts: tuple[MigratingHost, ...]
     other_datacenters: tuple[str, ...]
     older_servers: Mapping[str, int]
-    wildcard_rules: frozenset[bool]
     quota_bytes: int
     gossip_keys: frozenset[str] = field(repr=False)
 
@@ -270,13 +267,6 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
             yield f"Consul's server {host.name} has {work}; {SPLIT_ADVICE}"
     if failed := [it.name for it in survey.hosts if not (it.alive or it.server)]:
         yield f"these agents have failed; move them, or force them to leave: {named(failed)}"
-    reported = min(minor_of(it.config.version) for it in survey.agents.values())
-    if reported >= FIRST_CHANGED_MINOR and not imported_minor(theirs):
-        yield (
-            f"Consul reports version 1.{reported}, but its catalog does not have that version for "
-            "every server, so Lictor will respond with the status codes of Consul 1.8; for the "
-            'later ones, set api_compatibility = "1.22" on all agents'
-        )
     yield from _refused_until_finish(theirs)
     yield "until the finish, moved hosts refuse to save snapshots; save them at Consul's servers"
     misnamed = [it.name for it in survey.hosts if not it.server and name_problem(it.name)]

@@ -10,7 +10,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from lictor.registry.backend.membership import wildcard_rules
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.keyring import encode_key
@@ -26,14 +25,12 @@ from lictor.registry.model.commands.migration import SetMigrationAccess
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import (
     DEFAULT_MAX_STALE,
-    NARROW_WILDCARDS,
     Fingerprint,
     Migration,
 )
 from lictor.registry.model.operator.migration import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences
-from lictor.registry.snapshots.consul.wildcards import added_links, consul_rules
 from lictor.registry.snapshots.losses import Loss, line, report_of
 from lictor.registry.snapshots.restore import MAX_LOGGED_LOSSES, log_losses
 from lictor.registry.state.commands.migration.lifecycle import migration_of
@@ -61,7 +58,6 @@ def target_of(config: AgentConfig, server: Server, lan: Pool) -> preflight.Targe
         hosts=hosts_of(lan.members()),
         other_datacenters=tuple(datacenters - {config.datacenter}),
         older_servers=server.older_servers(),
-        wildcard_rules=wildcard_rules(lan.members()),
         quota_bytes=server.quota.max_bytes,
         gossip_keys=frozenset(map(encode_key, lan.own_keys)),
     )
@@ -115,10 +111,6 @@ class Starter:
         plan = await self._with_import(plan, found, theirs, losses)
         if not (plan.refusals or self._request.dry_run):
             known = await self._runtime.offload(lambda _: accepted_by_import(losses, theirs))
-            if True in consul_rules(theirs):
-                known += (NARROW_WILDCARDS,)
-            if self._request.accept_loss and False in self._target.wildcard_rules:
-                known += await self._runtime.offload(lambda _: digests(added_links(theirs)))
             migration = Migration(
                 id=uuid4(self._runtime.rng),
                 phase="starting",
@@ -201,7 +193,7 @@ class Starter:
         ours = self._server.machine.state.fork()
 
         def examine(_: Callable[[], None]) -> MigrationPlan:
-            changed = differences(theirs, self._target.wildcard_rules)
+            changed = differences(theirs)
             records = {it.name: len(it.rows) for it in theirs.tables if it.name in _COUNTED}
             return _with(
                 replace(

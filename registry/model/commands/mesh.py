@@ -115,7 +115,7 @@ class EnableEntryVirtualIPs(Command, frozen=True, tag="virtual-ips-for-entries")
 
 
 class NarrowWildcards(Command, frozen=True, tag="narrow-wildcards"):
-    """From now on, ``*`` in a gateway takes account of whether a service is in the mesh."""
+    """Store the feature ``NARROW_WILDCARDS``. Only the logs of releases up to 0.6.0 have it."""
 
 
 class SetConfigEntry(Command, frozen=True, tag="entry-set"):

@@ -27,7 +27,7 @@ LONGEST_MAX_STALE: Final = 30 * 86_400.0
 """Both are seconds."""
 
 NARROW_WILDCARDS: Final = "narrow-wildcards"
-"""A narrow ``*`` in gateways, as stored: among the features, and for Consul in ``known_losses``."""
+"""The stored feature that makes 0.6.0 expand a gateway's ``*`` as this release always does."""
 
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""

@@ -5,7 +5,7 @@ The sources are the tables of ``deviations.py`` and ``connect/discovery/support.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -41,7 +41,6 @@ from . import deviations
 from .deviations import Closure, Deviation, Path, Widening, widening
 from .gateway_differences import in_gateway
 from .policy_rules import levels_in_capitals
-from .settings import selected_responses
 from .wildcards import wildcard_differences
 
 _ENTRY: Final = "config entry"
@@ -52,11 +51,10 @@ _AFTER_A_SWAP: Final = "in a live migration or with -consul-data-dir, the proxy 
 _JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
 
 
-def differences(state: State, wildcard_rules: Container[bool] = (False,)) -> list[Loss]:
+def differences(state: State) -> list[Loss]:
     """What the records of an imported ``state`` would do differently."""
     found = (*_in_entries(state), *_in_proxies(state), *_in_acls(state))
-    found += tuple(selected_responses(state))
-    found += tuple(wildcard_differences(state, wildcard_rules))
+    found += tuple(wildcard_differences(state))
     return list(dict.fromkeys(Loss(it.kind, it.name, it.reason, it.widens_access) for it in found))
 
 

@@ -5,20 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.registry.model.server_tags import ACL_CHANGED_MINOR
 from lictor.registry.snapshots.losses import Loss
-from lictor.registry.state.imported_version import imported_minor
 from lictor.registry.state.store import State
 
 _KIND: Final = "setting"
-
-
-def selected_responses(imported: State) -> Iterator[Loss]:
-    """A finding if the import changes the responses of agents."""
-    if minor := imported_minor(imported):
-        which = 'those of "1.22"' if minor >= ACL_CHANGED_MINOR else f"those of Consul 1.{minor}"
-        reason = f'where it is not set, the HTTP responses will be {which}, and not those of "1.8"'
-        yield Loss(_KIND, "api_compatibility", reason)
 
 
 def required_settings(imported: State) -> Iterator[Loss]:

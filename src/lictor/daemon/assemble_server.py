@@ -177,7 +177,7 @@ def assemble_server(
         authority=authority,
         tokens=lifecycle,
         replicator=replicator,
-        features=FeatureRoutine(machine, runtime.clock, submit, membership.lan_members),
+        features=FeatureRoutine(machine, runtime.clock, submit),
         to_primary=to_primary,
         rotator=rotator,
         cleanup=HostCleanup(
@@ -246,7 +246,7 @@ def _replica(
     tune: Callable[[RaftConfig], RaftConfig],
 ) -> tuple[Replica, PeerTransport]:
     """Raft and its state machine."""
-    machine = FSM(runtime.caches, narrow_wildcards=config.api_compatibility == "1.22")
+    machine = FSM(runtime.caches)
     tuning = tune(within_memory(raft_config(config, node_id), runtime.memory_limit()))
     transport = PeerTransport(
         port.runtime, greeter=port.handshake(RAFT), address=tuning.address, arrivals=port.arrivals

@@ -12,7 +12,6 @@ from support.cutover import HEAD_START, Leader
 from support.fake_consul import ALIVE, FAILED, LATENCY, LEFT, lock
 from support.scenarios import in_world
 
-from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import Gone, Refused, Unavailable
 from lictor.registry.migration.cutover import monitor
 from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
@@ -30,13 +29,11 @@ from lictor.registry.model.commands.migration import (
 )
 from lictor.registry.model.commands.sessions import DestroySession
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
-from lictor.registry.model.migration.record import NARROW_WILDCARDS, Fingerprint
+from lictor.registry.model.migration.record import Fingerprint
 from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.model.questions.sessions import ListSessions
 from lictor.registry.server.quota import growth_of
-from lictor.registry.state.mesh_config import gateway_services
 from lictor.registry.state.store import State
-from lictor.registry.state.view import View
 
 
 def raw_key(name, value=b"raw"):
@@ -498,22 +495,3 @@ async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, 
         if not force:
             amend(leader, known_losses=digests(read(UNREPLICATED[name])[0]))
         await leader.finish(force=force)
-
-
-@in_world()
-async def test_a_wildcard_stays_narrow_and_needs_force_if_a_server_may_be_older(world):
-    async with Leader(world) as leader:
-        state, leader.members = leader.state, list
-        later = replace(leader.migration, known_losses=(NARROW_WILDCARDS,))
-        state.migration.put(later, index=state.index)
-        listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}
-        for kind, fields in (
-            ("service-defaults", {"Name": "billing", "Protocol": "http"}),
-            ("ingress-gateway", {"Name": "in", "Listeners": [listener]}),
-        ):
-            state.config_entries.put(read_entry(kind, fields), index=state.index)
-        leader.commit(RegisterEntity(node("host"), service("billing")))
-        assert "billing" in await leader.why_finish_fails()
-        assert not gateway_services(View(leader.state), "in")
-        await leader.finish(force=True)
-        assert not gateway_services(View(leader.state), "in")

@@ -25,7 +25,7 @@ from lictor.registry.model.questions.catalog import (
 from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.queries import materialized, materializer, rows
-from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.queries.answer_cache import WILDCARD_VERSIONS, AnswerCache
 from lictor.registry.queries.materializer import Unfinished
 
 WEB = ServiceHealth("web")
@@ -61,12 +61,17 @@ def outcome(log, question, rng, change):
         return type(error), False
 
 
+def version_of(answer):
+    """The version without the mark of a wildcard. A list has its digest in place of that mark."""
+    return answer.version % WILDCARD_VERSIONS
+
+
 def assert_equal(answer, expected, *, with_index):
     assert (answer.body, answer.packed) == (expected.body, expected.packed), answer.question
     assert (answer.value, answer.filtered) == (expected.value, expected.filtered)
     assert answer.index <= expected.index
     if with_index:
-        assert (answer.index, answer.version) == (expected.index, expected.version)
+        assert (answer.index, version_of(answer)) == (expected.index, version_of(expected))
 
 
 @pytest.mark.slow
@@ -104,7 +109,7 @@ def test_after_any_commands_every_result_equals_a_fresh_evaluation(seed, monkeyp
                 continue
             assert_equal(answer, expected, with_index=is_new and not rollbacks)
             before, last[question] = last.get(question, answer), answer
-            assert answer.body == before.body or answer.version > before.version
+            assert answer.body == before.body or version_of(answer) > version_of(before)
             seen.append((answer, expected.body))
     assert sum(answer.rows is not None for answer, _ in seen) > 50
     assert all(answer.body == body for answer, body in seen)  # no later change reaches an answer

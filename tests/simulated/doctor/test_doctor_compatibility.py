@@ -1,6 +1,4 @@
-"""The doctor on the form of responses, and on what older releases allowed."""
-
-import asyncio
+"""The doctor on stored policies that a write would refuse."""
 
 import pytest
 from support.simulated_acl import MANAGED, READER, ROOT, grant, with_acls
@@ -9,29 +7,11 @@ from support.simulated_cluster import simulated
 from lictor.registry.model.acl import ACLPolicy
 from lictor.registry.model.commands.acl import SetPolicy
 
-ANY = {"Services": [{"Name": "*"}]}
-GATEWAYS = (
-    {"Kind": "ingress-gateway", "Name": "a", "Listeners": [{"Port": 1, "Protocol": "http"} | ANY]},
-    {"Kind": "terminating-gateway", "Name": "b"} | ANY,
-    {"Kind": "terminating-gateway", "Name": "c", "Services": [{"Name": "db"}]},
-)
-
 
 async def reported(cluster, code, token=""):
     checks = (await cluster.get("s0", "/v1/lictor/doctor", token=token))["Checks"]
     [check] = [each for each in checks if each["Code"] == code]
     return {each["Subject"] for each in check["Findings"]} or check["Status"]
-
-
-@simulated(1)
-async def test_wildcards_are_reported_until_the_cluster_is_narrow(cluster):
-    for entry in GATEWAYS:
-        await cluster.call("s0", "PUT", "/v1/config", entry)
-    wide = {"ingress-gateway/a", "terminating-gateway/b"}
-    assert await reported(cluster, "gateway-wildcard-wide") == wide
-    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.22")
-    await asyncio.sleep(30)
-    assert await reported(cluster, "gateway-wildcard-wide") == "ok"
 
 
 @simulated(1, **MANAGED)
@@ -54,12 +34,9 @@ async def test_a_stored_policy_with_two_values_stays_valid_and_is_reported(clust
 async def test_a_deny_without_effect_is_refused_and_a_stored_one_is_reported(cluster, deny):
     rules = f'key_prefix "" {{ policy = "read" }} {deny} {{ policy = "deny" }}'
     policy = await cluster.manage("PUT", "/v1/acl/policy", {"Name": "new"})
-    legacy = await cluster.manage("PUT", "/v1/acl/create", {"Name": "new"})
     for path, body in (
         ("policy", {"Name": "other"}),
         (f"policy/{policy['ID']}", {"Name": "new"}),
-        ("create", {}),
-        ("update", legacy),
     ):
         for name in ("s0", "c"):
             status, text = await cluster.request(

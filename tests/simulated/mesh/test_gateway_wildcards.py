@@ -8,7 +8,9 @@ from support import scripted_migration as migration
 from support.simulated_cluster import simulated
 
 from lictor.registry.cluster import tags
-from lictor.registry.state.mesh_config import gateway_services
+from lictor.registry.model.commands.mesh import NarrowWildcards
+from lictor.registry.model.migration.record import NARROW_WILDCARDS
+from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
 
 ANY = {"Services": [{"Name": "*"}]}
@@ -20,7 +22,7 @@ ENTRIES = (
 )
 NATIVE = {"Connect": {"Native": True}}
 ALL = ["mixed", "native", "plain", "web"]
-LINKS = {"1.8": [ALL, ALL], "1.22": [["mixed", "native", "web"], ["mixed", "plain", "web"]]}
+LINKS = [["mixed", "native", "web"], ["mixed", "plain", "web"]]
 
 
 def sidecar(name):
@@ -43,9 +45,9 @@ async def register(cluster, service):
     await cluster.call("s0", "PUT", "/v1/catalog/register", body)
 
 
-async def deploy(cluster, setting):
-    await cluster.form(1, api_compatibility=setting)
-    await cluster.start_client(api_compatibility="1.8")
+async def deploy(cluster):
+    await cluster.form(1)
+    await cluster.start_client()
     for entry in ENTRIES:
         await cluster.call("s0", "PUT", "/v1/config", entry)
     for service in SERVICES:
@@ -66,12 +68,11 @@ async def watch(cluster, path):
     return task
 
 
-@pytest.mark.parametrize("setting", LINKS)
 @simulated()
-async def test_every_read_follows_the_setting_of_the_servers(cluster, setting):
-    await deploy(cluster, setting)
-    published, terminated = LINKS[setting]
-    assert await links(cluster) == LINKS[setting]
+async def test_every_read_takes_account_of_the_mesh(cluster):
+    await deploy(cluster)
+    published, terminated = LINKS
+    assert await links(cluster) == LINKS
     topology = await cluster.get("c", "/v1/internal/ui/service-topology/in?kind=ingress-gateway")
     assert [each["Name"] for each in topology["Upstreams"]] == published
     for name in ALL:
@@ -84,7 +85,7 @@ async def test_every_read_follows_the_setting_of_the_servers(cluster, setting):
 
 @simulated()
 async def test_named_services_and_destinations_are_linked(cluster):
-    await deploy(cluster, "1.22")
+    await deploy(cluster)
     destination = {"Addresses": ["x.test"], "Port": 80}
     for entry in (
         {"Kind": "service-defaults", "Name": "x", "Destination": destination},
@@ -97,7 +98,7 @@ async def test_named_services_and_destinations_are_linked(cluster):
 
 @simulated()
 async def test_watches_follow_a_sidecar_and_a_native_instance(cluster):
-    await deploy(cluster, "1.22")
+    await deploy(cluster)
     for service, path, count in (
         (sidecar("plain"), "health/ingress/plain", 1),
         ({"Service": "plain-proxy"}, "health/ingress/plain", 0),
@@ -110,18 +111,6 @@ async def test_watches_follow_a_sidecar_and_a_native_instance(cluster):
         assert len(await asyncio.wait_for(task, 2)) == count
 
 
-@simulated()
-async def test_a_watch_follows_a_change_of_the_setting(cluster):
-    await deploy(cluster, "1.8")
-    for number in range(20):  # so that the list is materialized
-        await register(cluster, {"Service": "native", "ID": f"n{number}"} | NATIVE)
-    paths = ("catalog/gateway-services/in", "health/ingress/plain", "health/connect/native")
-    tasks = [await watch(cluster, f"/v1/{path}") for path in paths]
-    cluster.crash("s0")
-    await cluster.start("s0", api_compatibility="1.22")
-    assert [len(await asyncio.wait_for(task, 60)) for task in tasks] == [3, 0, 21]
-
-
 def consul_records(version):
     yield from map(saved.entry, ENTRIES)
     yield saved.record(0, saved.NODE)
@@ -132,73 +121,82 @@ def consul_records(version):
 
 
 @simulated()
-async def test_one_narrow_server_narrows_the_cluster_for_good(cluster):
-    await deploy(cluster, "1.8")
-    for number in range(20):  # so that the list is materialized
-        await register(cluster, {"Service": "native", "ID": f"n{number}"} | NATIVE)
-    wide = await cluster.snapshot("s0")
-    paths = ("health/ingress/plain", "health/connect/native")
-    tasks = [await watch(cluster, f"/v1/{path}") for path in paths]
-    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.22")
-    assert [len(await asyncio.wait_for(task, 60)) for task in tasks] == [0, 21]
-    await cluster.until_voters(2)
-    cluster.crash("s1")
-    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.8")
-    await asyncio.sleep(30)
-    assert await cluster.status("s0", "PUT", "/v1/snapshot", wide) == 200
-    for name in ("s0", "s1"):
-        assert not await cluster.get(name, "/v1/health/ingress/plain")
+async def test_an_older_format_has_the_same_rule(cluster, monkeypatch):
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
+    await deploy(cluster)
+    assert await links(cluster) == LINKS
 
 
 @simulated()
-async def test_an_older_format_keeps_the_rule_of_the_setting(cluster, monkeypatch):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
-    await deploy(cluster, "1.22")
-    assert await links(cluster) == LINKS["1.22"]
+async def test_a_client_drops_the_wider_answer_of_a_server_of_the_last_release(
+    cluster, monkeypatch
+):
+    def every_service(view, _kind, only):
+        return mesh_config.typical_services(view, only)
+
+    with monkeypatch.context() as last_release:
+        last_release.setattr(mesh_config, "_wildcard_services", every_service)
+        await deploy(cluster)
+        assert await links(cluster) == [ALL, ALL]
+        paths = ("catalog/gateway-services/in", "health/ingress/plain")
+        tasks = [await watch(cluster, f"/v1/{path}") for path in paths]
+        cluster.crash("s0")
+    await cluster.start("s0")
+    assert [len(await asyncio.wait_for(task, 60)) for task in tasks] == [3, 0]
+
+
+def features(cluster):
+    return set(cluster.servers["s0"].machine.state.features.rows)
+
+
+@simulated()
+async def test_the_logged_rule_of_the_last_release_survives_a_restore(cluster):
+    await deploy(cluster)
+    archive = await cluster.snapshot("s0")
+    assert NARROW_WILDCARDS not in features(cluster)
+    await cluster.apply(NarrowWildcards())
+    assert await cluster.status("s0", "PUT", "/v1/snapshot", archive) == 200
+    assert NARROW_WILDCARDS in features(cluster)
+    assert await links(cluster) == LINKS
 
 
 @pytest.mark.parametrize(
-    ("version", "settings", "named", "rule"),
+    ("version", "named", "stored"),
     [
-        ("1.14.0", ("1.8", "1.8"), [], "1.22"),
-        ("", ("1.8", "1.8"), ["native", "plain"], "1.22"),
-        ("1.14.0", ("1.22", "1.22"), [], "1.22"),
-        ("1.8.7", ("1.8", "1.8"), [], "1.8"),
-        ("1.8.7", ("1.8", "1.22"), ["native", "plain"], "1.22"),
-        ("1.14.0", ("1.8", "1.8"), ["native", "plain"], "older servers"),
+        ("1.14.0", [], {NARROW_WILDCARDS, "imported-from-1.14"}),
+        ("1.12.0", ["native", "plain"], {NARROW_WILDCARDS, "imported-from-1.12"}),
+        ("", ["native", "plain"], {NARROW_WILDCARDS}),
+        ("1.8.7", ["native", "plain"], set()),
     ],
 )
-@simulated()
-async def test_an_import_names_each_service_that_changes(
-    cluster, monkeypatch, version, settings, named, rule
-):
-    if widens := rule == "older servers":
-        monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
-    cluster.expect(2)
-    for number, setting in enumerate(settings):
-        await cluster.start(f"s{number}", api_compatibility=setting)
-    await cluster.until_voters(2)
-    await cluster.start_client(api_compatibility="1.22" if widens else "1.8")
+@simulated(1)
+async def test_an_import_names_each_service_that_changes(cluster, version, named, stored):
+    await cluster.start_client()
     await asyncio.sleep(5)
     archive = saved.archive(*consul_records(version))
     report = await cluster.call("c", "PUT", "/v1/lictor/snapshot/dry-run", archive)
     found = [(it["Name"], it["WidensAccess"]) for it in report["Differences"] if it["Name"] in ALL]
-    assert found == [(name, widens) for name in named]
-    assert await cluster.status("c", "PUT", "/v1/snapshot", archive) == (409 if widens else 200)
-    if not widens:
-        assert await links(cluster) == LINKS[rule]
+    assert found == [(name, False) for name in named]
+    assert await cluster.status("c", "PUT", "/v1/snapshot", archive) == 200
+    assert await links(cluster) == LINKS
+    # a server of the last release acts on these
+    assert {name for name in features(cluster) if "virtual" not in name} == stored
 
 
-@pytest.mark.parametrize(("version", "rule"), [("1.14.0", "1.22"), ("1.8.7", "1.8")])
+@pytest.mark.parametrize(("version", "is_narrow"), [("1.14.0", True), ("1.8.7", False)])
 @migration.beside_consul(1)
-async def test_a_live_migration_links_no_more_than_consul(cluster, monkeypatch, version, rule):
+async def test_a_live_migration_links_no_more_than_consul(cluster, monkeypatch, version, is_narrow):
     migration.replace_parts(monkeypatch)
     cluster.consul.records += consul_records(version)
     plan = (await migration.step(cluster, "plan", token=migration.ROOT)).json()
     assert not plan["Refusals"]
-    assert "plain" not in str(plan["Differences"])
+    assert ("plain" not in str(plan["Differences"])) == is_narrow
     assert (await migration.step(cluster, "start", token=migration.ROOT)).status == 200
     await migration.until_phase(cluster, "mirroring")
     view = View(cluster.servers["s0"].machine.state)
-    found = [[it.service.name for it in gateway_services(view, name)] for name in ("in", "out")]
-    assert [[name for name in each if name in ALL] for each in found] == LINKS[rule]
+    found = [
+        [it.service.name for it in mesh_config.gateway_services(view, name)]
+        for name in ("in", "out")
+    ]
+    assert [[name for name in each if name in ALL] for each in found] == LINKS
+    assert (NARROW_WILDCARDS in features(cluster)) == is_narrow

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import pytest
 from msgspec.structs import replace
 from support.catalog import Log, node, service
 from support.polling import eventually
@@ -195,10 +194,8 @@ async def test_manual_addresses_last_once_every_server_is_upgraded(cluster, monk
     assert await servers_with_an_address() == 3
 
 
-@pytest.mark.parametrize("version", ["1.8", "1.22"])
-@simulated(0)
-async def test_a_mesh_without_transparent_proxies_has_addresses_as_its_version(cluster, version):
-    await cluster.form(1, api_compatibility=version)
+@simulated(1)
+async def test_a_mesh_without_transparent_proxies_has_addresses(cluster):
     await cluster.apply(sidecar("db"))
     await asyncio.sleep(3)
-    assert bool((await cluster.dns("s0", "db.virtual.consul")).rr) == (version == "1.22")
+    assert (await cluster.dns("s0", "db.virtual.consul")).rr

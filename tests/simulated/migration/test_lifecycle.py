@@ -463,24 +463,3 @@ async def test_a_backup_fails_instead_of_lacking_the_keys(cluster):
         for path in ("/v1/snapshot", "/v1/snapshot?stale"):
             response = await cluster.response(name, "GET", path, token=SECRET)
             assert (response.status, b"Consul" in response.body) == (500, True)
-
-
-@beside_consul(1)
-async def test_the_start_names_the_setting_if_only_consuls_agents_report_a_later_version(cluster):
-    assert "api_compatibility" not in str((await step(cluster, "plan", token=ROOT)).json())
-    cluster.consul.config["Version"] = "1.20.2"
-    started = (await step(cluster, "start", token=ROOT)).json()
-    assert any("api_compatibility" in line for line in started["Warnings"])
-
-
-@beside_consul(1)
-async def test_a_host_that_moves_from_a_later_consul_gets_its_responses(cluster):
-    server = saved.SERVICE | {"Service": "consul", "Meta": {"version": "1.20.2"}}
-    cluster.consul.records.append(saved.record(0, saved.NODE | {"Service": server}))
-    plan = (await step(cluster, "plan", token=ROOT)).json()
-    assert any("api_compatibility" in line for line in plan["Differences"])
-    await start(cluster)
-    await cluster.start_client("c", encrypt=KEY)
-    await asyncio.sleep(2)
-    for path in ("/v1/agent/check/pass/x", "/v1/acl/create"):
-        assert await cluster.status("c", "PUT", path, token=SECRET) == 404, path

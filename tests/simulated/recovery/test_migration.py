@@ -237,29 +237,3 @@ async def test_a_dry_run_names_the_settings_that_the_records_need(cluster, has_m
         ):
             snapshot = ca_archive(root_record(root), record(0, NODE), *records, keys=[root])
             assert named_settings(await cluster.call(name, "PUT", DRY_RUN, snapshot)) == expected
-
-
-@pytest.mark.parametrize(
-    ("version", "expected"), [("1.10.3", [500, 500]), ("1.14.4", [404, 500]), ("2.0.1", [404, 200])]
-)
-@simulated(1)
-async def test_agents_without_the_setting_respond_as_the_imported_version(
-    cluster, version, expected
-):
-    async def statuses(name):
-        await asyncio.sleep(5)
-        requests = ("PUT", "/v1/agent/check/pass/x"), ("GET", "/v1/session/info/dummy")
-        return [await cluster.status(name, *each) for each in requests]
-
-    await cluster.start_client()
-    await cluster.start_client("pinned", api_compatibility="1.8")
-    server = SERVICE | {"Service": "consul", "Meta": {"version": version}}
-    snapshot = archive(record(0, NODE), record(0, NODE | {"Service": server}))
-    named = named_settings(await cluster.call("s0", "PUT", DRY_RUN, snapshot))
-    assert named == ({"api_compatibility"} if 404 in expected else set())
-    assert await cluster.status("s0", "PUT", "/v1/snapshot", snapshot) == 200
-    assert await statuses("s0") == await statuses("c") == expected
-    await cluster.restart("s0")
-    await cluster.start_client("later")
-    assert await statuses("s0") == await statuses("later") == expected
-    assert await statuses("pinned") == [500, 500]

@@ -198,7 +198,7 @@ def inspect_consul(agent: Running, *, live: bool, accept_loss: bool) -> Replaced
             for_now["retry_join"] = LICTOR.join_addresses(hosts)
             files[UNTIL_FINISH] = translation.hcl(for_now)
     elif config.server:
-        state = _rehearse(export_consul(consul, pid=agent.pid), config, accept_loss=accept_loss)
+        state = _rehearse(export_consul(consul, pid=agent.pid), accept_loss=accept_loss)
         count = max(len(list(_servers(state))), config.bootstrap_expect)
         moved |= {"bootstrap_expect": count}
         moved |= {"import_snapshot": str(SNAPSHOT), "import_accept_loss": accept_loss}
@@ -299,13 +299,13 @@ def _move_settings(agent: Running, data_dir: Path) -> dict[str, object]:
     return settings
 
 
-def _rehearse(snapshot: bytes, config: AgentConfig, *, accept_loss: bool) -> State:
+def _rehearse(snapshot: bytes, *, accept_loss: bool) -> State:
     """Import ``snapshot`` in memory, and refuse the move if the real import would refuse it."""
     try:
         _, state, losses = load(BytesIO(snapshot))
     except Damaged as error:
         raise Failure(f"Error: Consul's state cannot be imported: {error}") from error
-    changed = differences(state, (config.api_compatibility == "1.22",))
+    changed = differences(state)
     report = report_of(losses, changed, accept_loss=accept_loss)
     echo(*(f"Warning: {line(each)}" for each in report.findings), err=True)
     if report.refused:

@@ -163,7 +163,6 @@ async def _read_facts(
         run_keys=run_keys,
         policies=policies,
         kubernetes_rules=await _or_unknown(_kubernetes_rules(context)),
-        wide_servers=elsewhere if context.is_remote else _agent(context).wide_servers(),
         intentions=rules
         if isinstance(rules, Unknown)
         else await _offload(context, intentions, rules),

@@ -117,7 +117,6 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
         accept_loss=_is_set(request, ACCEPT_LOSS),
         datacenter=None if _is_set(request, OTHER_DATACENTER) else request.config.datacenter,
         dry_run=dry_run,
-        wildcard_rules=request.agent.wildcard_rules(request.config.datacenter),
         ask_leader=None if allow_other_cluster else partial(_leader_refusal, request),
     )
     assert request.chunks is not None

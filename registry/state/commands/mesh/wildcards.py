@@ -1,4 +1,4 @@
-"""The cluster's record that ``*`` in its gateways is narrow. Nothing removes it."""
+"""The feature ``NARROW_WILDCARDS``, which a log must give as 0.6.0 does. Nothing removes it."""
 
 from __future__ import annotations
 
