@@ -1,7 +1,7 @@
 """Writes the fixtures of a format version with the Lictor that this interpreter imports.
 
     PYTHONPATH=tests python -m formats.generate next    # samples for new wire types and fields
-    PYTHONPATH=tests python -m formats.generate v2      # everything, under a release's interpreter
+    PYTHONPATH=tests python -m formats.generate v14     # everything, under a release's interpreter
 
 See docs/reference/formats.md.
 """
@@ -34,6 +34,12 @@ from .values import describe
 from .wire_types import FORMATS, handshake_peer, valid
 
 UNRELEASED = "next"
+
+STORED = (
+    *("log-entry", "consul-changes", "raft-change", "raft-configuration"),
+    *("snapshot-frame", "table", "file"),
+)
+"""The groups of formats that a log, a snapshot or an agent's file holds."""
 
 UNFILLED_TABLES = (
     *("primary-identity", "replication", "replication-parts", "ca-domains", "token-versions"),
@@ -128,6 +134,16 @@ def write_data_directories(target: Path) -> None:
     write_json(target / "responses.json", responses)
 
 
+def keep_only_stored(folder: Path) -> None:
+    """Delete what an earlier release only sent: no agent talks to that release."""
+    for name in ("handshakes.json", "errors.json"):
+        (folder / name).unlink(missing_ok=True)
+    samples = folder / "wire.jsonl"
+    lines = samples.read_text().splitlines(keepends=True)
+    kept = (line for line in lines if json.loads(line)["format"].partition("/")[0] in STORED)
+    samples.write_text("".join(kept))
+
+
 def write_json(path: Path, content) -> None:
     path.write_text(json.dumps(content, indent=1) + "\n")
 
@@ -138,7 +154,7 @@ def main() -> None:
     version = parser.parse_args().version
     target = FIXTURES / version
     if version != UNRELEASED and target.exists():
-        parser.error(f"{version} is released, and its fixtures never change")
+        parser.error(f"{version} is released, and is not written again")
     samples = list(wire_samples(stored_samples("v*") if version == UNRELEASED else []))
     with tempfile.TemporaryDirectory() as scratch:  # a failure leaves no partial folder
         staged = Path(scratch) / version
@@ -150,6 +166,8 @@ def main() -> None:
             write_json(staged / "takeover.json", takeover_files())
             write_json(staged / "hosts.json", managed_hosts())
             write_data_directories(staged)
+            for earlier in FIXTURES.glob("v*/"):
+                keep_only_stored(earlier)
         shutil.copytree(staged, target, dirs_exist_ok=True)
     print(f"{len(samples)} wire samples in {target.name}")
 

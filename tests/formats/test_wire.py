@@ -1,4 +1,4 @@
-"""The bytes of every released message decode to the same values, and encode compatibly."""
+"""What any release stored, and what the last one sent, decodes and encodes compatibly."""
 
 from __future__ import annotations
 
@@ -59,10 +59,13 @@ def format_of(folder):
     return int(folder.removeprefix("v").partition("-")[0])
 
 
-def released(name):
-    """The file ``name`` of each release, oldest first."""
-    paths = sorted(FIXTURES.glob(f"v*/{name}"), key=lambda it: (format_of(it.parent.name), it))
-    return [json.loads(path.read_text()) for path in paths]
+RELEASED_FORMATS = sorted({format_of(folder.name) for folder in FIXTURES.glob("v*/")})
+
+
+def of_last_release(name):
+    """The file ``name``, which only the folder of the last release has."""
+    (path,) = FIXTURES.glob(f"v*/{name}")
+    return json.loads(path.read_text())
 
 
 def samples_of(group):
@@ -112,7 +115,7 @@ def test_a_version_with_two_digits_has_the_commands_of_those_before_it():
     assert command_goals(1) < command_goals(9) <= command_goals(10)
 
 
-@pytest.mark.parametrize("version", range(2, RELEASED_FORMAT + 1))
+@pytest.mark.parametrize("version", RELEASED_FORMATS)
 def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(version):
     old = command_goals(version)
     old_types = {kind for kind, _ in old}
@@ -144,13 +147,16 @@ def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(ver
     assert not too_many
 
 
-def test_each_table_declares_the_version_that_added_it():
-    first = {}
-    for version in range(format_version.FORMAT_VERSION, 0, -1):
-        first |= {each["format"]: version for each in stored_samples(f"v{version}")}
+def test_each_table_declares_a_version_of_the_release_that_added_it():
+    stored = {
+        version: {each["format"] for each in stored_samples(f"v{version}")}
+        for version in RELEASED_FORMATS
+    }
     for table in State().tables:
-        since = first.get(f"table/{table.name}", NEXT_FORMAT)
-        assert table.since == since, f"the table {table.name} needs since={since}"
+        having = [version for version in stored if f"table/{table.name}" in stored[version]]
+        first = min(having, default=NEXT_FORMAT)
+        before = max((version for version in stored if version < first), default=0)
+        assert before < table.since <= first, f"the table {table.name} needs since={first}"
 
 
 def test_each_format_version_has_an_rpc_version_of_its_own():
@@ -159,32 +165,26 @@ def test_each_format_version_has_an_rpc_version_of_its_own():
     assert set(carried) == set(format_version.ADDITIONS), "see FORMATS in registry/rpc/versions.py"
 
 
-RELEASED_PROTOCOLS = {
-    path.parent.name: handshake["versions"][1]
-    for path in sorted(FIXTURES.glob("v*/handshakes.json"))
-    for handshake in json.loads(path.read_text())
-    if handshake["purpose"] == RPC
-}
-"""The newest RPC protocol version of the release that wrote each folder of fixtures."""
+(RELEASED_PROTOCOL,) = (
+    each["versions"][1] for each in of_last_release("handshakes.json") if each["purpose"] == RPC
+)
+"""The newest RPC protocol version of the last release."""
 
 
-def test_a_released_rpc_version_carries_the_format_of_its_release():
-    for folder, protocol in RELEASED_PROTOCOLS.items():
-        assert rpc_versions.FORMATS.get(protocol, 2) == max(format_of(folder), 2), folder
+def test_the_released_rpc_version_carries_the_format_of_its_release():
+    assert rpc_versions.FORMATS[RELEASED_PROTOCOL] == RELEASED_FORMAT
 
 
-@pytest.mark.parametrize("protocol", sorted(set(RELEASED_PROTOCOLS.values())))
-def test_the_rpc_gate_knows_all_calls_that_a_release_lacks(protocol):
+def test_the_rpc_gate_knows_all_calls_that_the_last_release_lacks():
     def kinds(samples):
         return {
             kind for each in samples for kind, _ in goals_met(decoded(each), type_of("rpc-call"))
         }
 
-    calls = [each for each in SAMPLES if each["format"] == "rpc-call"]
-    folders = {folder for folder, newest in RELEASED_PROTOCOLS.items() if newest <= protocol}
+    calls = samples_of("rpc-call")
     roots = (Question, OperatorRequest, *get_args(rpc_protocol.Call))
-    gained = kinds(calls) - kinds(each for each in calls if each["version"] in folders)
-    declared = {kind for kind, since in rpc_versions.SINCE.items() if since > protocol}
+    gained = kinds(calls) - kinds(each for each in calls if each["version"] != "next")
+    declared = {kind for kind, since in rpc_versions.SINCE.items() if since > RELEASED_PROTOCOL}
     new = {kind for kind in gained if isinstance(kind, type) and issubclass(kind, roots)}
     assert new == declared, "correct since_rpc, or ADDED in registry/rpc/versions.py"
 
@@ -224,21 +224,19 @@ def test_no_wire_type_refuses_the_fields_of_a_later_version():
 
 def test_released_errors_keep_their_tags_and_base_classes():
     outcome = FORMATS["rpc-outcome"]
-    for errors in released("errors.json"):
-        for tag, expected in errors.items():
-            data = bytes.fromhex(expected["bytes"])
-            error = rpc_codec.raised(outcome.decode(data))
-            bases = [other for other in sorted(errors) if isinstance(error, rpc_codec.KINDS[other])]
-            assert (bases, str(error)) == (expected["is"], "rpc error making call: the reason")
-            sent = outcome.encode(rpc_codec.failed(rpc_codec.KINDS[tag]("the reason")))
-            body = outcome.header_bytes
-            before = outcome.parse(data[body:])
-            added = [] if before[-1] == error.code else [error.code]  # before format 10
-            assert outcome.parse(sent[body:]) == [*before, *added]
+    errors = of_last_release("errors.json")
+    for tag, expected in errors.items():
+        data = bytes.fromhex(expected["bytes"])
+        error = rpc_codec.raised(outcome.decode(data))
+        bases = [other for other in sorted(errors) if isinstance(error, rpc_codec.KINDS[other])]
+        assert (bases, str(error)) == (expected["is"], "rpc error making call: the reason")
+        sent = outcome.encode(rpc_codec.failed(rpc_codec.KINDS[tag]("the reason")))
+        body = outcome.header_bytes
+        assert outcome.parse(sent[body:]) == outcome.parse(data[body:])
 
 
 def test_every_error_tag_is_known_to_the_last_release():
-    assert set(rpc_codec.KINDS) <= set(released("errors.json")[-1])
+    assert set(rpc_codec.KINDS) <= set(of_last_release("errors.json"))
 
 
 def test_an_error_without_a_tag_is_sent_as_its_nearest_base_class():
@@ -250,7 +248,7 @@ def test_an_error_without_a_tag_is_sent_as_its_nearest_base_class():
     )
 
 
-@pytest.mark.parametrize("handshake", [one for all_ in released("handshakes.json") for one in all_])
+@pytest.mark.parametrize("handshake", of_last_release("handshakes.json"))
 def test_released_handshakes_still_authenticate(handshake):
     hello, challenge, proof, welcome = (
         decode_control(CONTROL, bytes.fromhex(handshake[name]))

@@ -227,7 +227,7 @@ def test_the_snapshot_agent_reports_failures(lictor, agent, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-RELEASED = str(Path(__file__).parents[2] / "formats/v2/archive.snap")
+RELEASED = str(Path(__file__).parents[2] / "formats/v1/archive.snap")
 
 
 def test_decode_prints_every_record_but_no_generated_key(lictor):
