@@ -116,7 +116,8 @@ class Handshake:
 
     ``cluster_id`` is for streams whose ends have no member id. It is sent in its place, and a peer
     that sends another one is refused; 0 stands for an ID that is not known. ``address`` gives
-    the sender's address for such streams. ``server_key`` gives the secrets of the server key.
+    the sender's address for such streams. ``server_key`` gives the secrets of the server key, and
+    ``is_exempt`` tells whether a member need not prove it.
     """
 
     def __init__(
@@ -132,8 +133,10 @@ class Handshake:
         cluster_id: Callable[[], int] = int,
         address: Callable[[], str] = str,
         server_key: Callable[[], Sequence[str]] = lambda: ("",),
+        is_exempt: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self.server_key = server_key
+        self.is_exempt = is_exempt
         self._address = address
         self.cluster_id = cluster_id
         self.purpose = purpose
@@ -240,7 +243,8 @@ class OutboundHandshake:
         if isinstance(control, Welcome):
             self._require_gossip_key()
             proofs = control.proofs if isinstance(control, KeyWelcome) and self._key_nonces else ()
-            handshake.require_key(proofs, ACCEPTS, self.hello, self._key_nonces)
+            if not handshake.is_exempt(self.hello.to):
+                handshake.require_key(proofs, ACCEPTS, self.hello, self._key_nonces)
             if not handshake.versions.oldest <= control.version <= handshake.versions.newest:
                 raise Rejected(
                     Reason.VERSION,
@@ -327,7 +331,7 @@ class InboundHandshake:
 
     def _welcome(self, hello: Hello) -> KeyChallenge | Welcome:
         version = self._negotiate(hello)
-        if any(self._handshake.server_key()):
+        if any(self._handshake.server_key()) and not self._handshake.is_exempt(hello.sender):
             self._key_nonce = self._handshake.key_nonce()
             return KeyChallenge(self._key_nonce)
         self.version = version

@@ -421,6 +421,7 @@ class ServerCluster(Cluster):
             self._introduce(server)
             self._awaits_removal()
             self._announce(leads=server.raft.is_leader)
+            await self._admission.review_exemptions(self.servers())
             try:
                 if self._needs_bootstrap:
                     wait = BOOTSTRAP_INTERVAL

@@ -2,12 +2,17 @@
 
 With ACLs, a server is admitted if it proves the server key or a token with ``acl:write``, if it is
 a recorded host, or if an operator names it. Before the ACL bootstrap, every server is admitted.
+
+Under a format hold, a member may go back to a release that has no server key. Only that member is
+then exempt from proving it.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from itertools import compress
+from operator import not_
 from typing import Final
 
 import structlog
@@ -66,8 +71,31 @@ class ServerAdmission:
         """Whether a member is known to store this server's key, or needs none."""
         key = self._key_file.key
         confirmed, until = self._confirmed.get(raft_id, (None, 0.0))
-        is_own = raft_id == self._server.raft.node_id
-        return is_own or not any(key.secrets) or (confirmed == key and self._clock.now() < until)
+        if raft_id == self._server.raft.node_id or raft_id in self._secrets.exempt:
+            return True
+        return not any(key.secrets) or (confirmed == key and self._clock.now() < until)
+
+    def _may_lack_key(self, server: ServerInfo) -> bool:
+        """Whether ``server`` is of a release without a server key, and the format allows that."""
+        recorded = recorded_format(self._server.machine.state)
+        return max(server.format_version, recorded) < Since.SERVER_KEY
+
+    async def review_exemptions(self, alive: Sequence[ServerInfo]) -> None:
+        """Exempt the members that have gone back. Gossip can be forged, so each is asked."""
+        members = self._server.raft.configuration.members
+        claimed = [each.raft_id for each in alive if self._may_lack_key(each)]
+        claimed = [each for each in claimed if each in members and any(self._key_file.key.secrets)]
+        verdicts = await asyncio.gather(*map(self._is_upgraded, claimed))
+        self._secrets.exempt = frozenset(compress(claimed, map(not_, verdicts)))
+
+    async def _is_upgraded(self, member: int) -> bool:
+        """Whether a release with a server key answers at the address that Raft has for it."""
+        try:
+            address = self._server.raft.address_of(member) or ""
+            await self._secrets.ask(self._secrets.new_challenge(address))
+        except (OSError, RegistryError):  # it may have gone back at a new address
+            return False
+        return True
 
     def reset(self) -> None:
         """Forget what was learned as the leader."""
@@ -96,7 +124,7 @@ class ServerAdmission:
         is_fit = candidate.has_acls or raft_id in self._server.raft.configuration.members
         is_named = raft_id in self.named or self._hosts.is_recorded(candidate)
         is_trusted = self._secrets.is_open or (is_fit and is_named)
-        if is_trusted and not any(key.secrets):
+        if is_trusted and (not any(key.secrets) or self._may_lack_key(candidate)):
             return True
         now = self._clock.now()
         is_overdue = now >= self._refused_since.get(raft_id, now) + REFUSAL_DELAY
@@ -161,11 +189,7 @@ class ServerAdmission:
             each: self._confirmed[each] for each in self._confirmed.keys() & answering
         }
         key = self._key_file.key
-        # under a format hold, a member may go back to a release that has no server key
-        if (
-            not self._secrets.is_open
-            and recorded_format(self._server.machine.state) >= Since.SERVER_KEY
-        ):
+        if not (self._secrets.is_open or self._server.older_servers()):
             confirmed = list(filter(self.has_key, members))
             planned = next_key(key, members, confirmed=confirmed, new_secret=secret_uuid)
             if planned != key:

@@ -17,7 +17,6 @@ from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError, Unavailable
 from lictor.registry.model.acl import MANAGEMENT_ID, secret_digest
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.model.server_key import NO_SECRET, ServerKey
@@ -35,7 +34,6 @@ from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.readiness import MAX_LAG
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.acl.bootstrap import reset_index
-from lictor.registry.state.commands.format_hold import held_format
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.logs.throttle import LogThrottle
 from lictor.shell import command_line
@@ -130,6 +128,8 @@ class ServerSecrets:
         self._reminders = LogThrottle(REMINDER_PERIOD)
         self.is_refused = False
         """Whether the last challenge said that this server is not admitted."""
+        self.exempt: frozenset[int] = frozenset()
+        """The Raft ids of the members that have gone back to a release without a server key."""
 
     @property
     def is_open(self) -> bool:
@@ -206,8 +206,8 @@ class ServerSecrets:
         if not (self._server.raft.last_index or self._server.raft.is_recovering):
             secrets.append(NO_SECRET)  # the key can change between its handover and the first entry
         shared = proven(secrets, [call.proof], call.key)
-        if not any(shared) and 0 < held_format(self._server.machine.state) < Since.SERVER_KEY:
-            raise PermissionDenied("its cluster has no server key while the format is held")
+        if not any(shared) and self._server.older_servers():
+            raise PermissionDenied("its cluster gets a server key once all servers are upgraded")
         if not shared:
             raise PermissionDenied(
                 f"it has another server key; delete {self.key_file.path} there, and restart it"

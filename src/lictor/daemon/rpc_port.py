@@ -77,6 +77,8 @@ class RPCPort:
         """The gossip keys; rotation changes them in place."""
         self.server_key: Callable[[], ServerKey] = ServerKey
         """Gives the key that a server's Raft streams prove."""
+        self.is_exempt: Callable[[int], bool] = lambda _: False
+        """Tells whether a member need not prove that key."""
         self.server_check: Callable[[str], ServerCheck | None] = lambda _: None
         """Gives the check of a datacenter's servers, in a cluster with ACLs."""
         self.metrics = metrics
@@ -182,6 +184,7 @@ class RPCPort:
             cluster_id=lambda: self.identity.cluster_id if is_local_rpc else 0,
             address=lambda: Listen(config.advertise_lan, 0).text if self.gate.own_tag else "",
             server_key=lambda: (self.server_key() if purpose == RAFT else ServerKey()).secrets,
+            is_exempt=lambda member: self.is_exempt(member),
         )
 
 

@@ -123,6 +123,7 @@ class ServerRole:
             checked_pool=port.checked_callers,
         )
         port.server_key = lambda: key_file.key
+        port.is_exempt = lambda member: member in self._secrets.exempt
         if config.acl.enabled:
             port.server_check = lambda datacenter: self._rosters.of(datacenter).check
 

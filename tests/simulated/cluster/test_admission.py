@@ -12,9 +12,12 @@ from support.polling import eventually
 from support.simulated_acl import ROOT
 from support.simulated_cluster import simulated
 
+from lictor.daemon import server_role
 from lictor.raft.transport.dialer import Dialer, Found
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.cluster import tags
+from lictor.registry.cluster.admission.server_secrets import ServerKeyFile, ServerSecrets
+from lictor.registry.errors import Refused
 from lictor.registry.model.server_key import ServerKey
 from lictor.registry.model.server_tags import CLUSTER_ID
 from lictor.registry.rpc.protocol import Failed
@@ -186,20 +189,25 @@ async def test_a_former_member_without_a_valid_secret_is_told_how_to_come_back(c
     await cluster.until_voters(3)
 
 
+async def probe(cluster, world, *secrets):
+    """What another host finds that opens a Raft stream to s0."""
+    runtime, raft = world.host("x").runtime, raft_of(cluster, "s0")
+    handshake = Handshake(
+        purpose="raft",
+        cluster="dc1",
+        rng=runtime.rng,
+        server_key=lambda: secrets,
+    )
+    dialer = Dialer(runtime, handshake, Rejections(runtime.clock), {})
+    return await dialer.probe(raft.node_id, raft.address_of(raft.node_id), "elsewhere:1")
+
+
 @simulated(1, **SECURED)
 async def test_a_raft_stream_needs_the_server_key(cluster, world):
-    key, runtime = await until_one_key(cluster), world.host("x").runtime
-    raft = raft_of(cluster, "s0")
-
-    async def probe(*secrets):
-        handshake = Handshake(
-            purpose="raft", cluster="dc1", rng=runtime.rng, server_key=lambda: secrets
-        )
-        dialer = Dialer(runtime, handshake, Rejections(runtime.clock), {})
-        return await dialer.probe(raft.node_id, raft.address_of(raft.node_id), "elsewhere:1")
-
-    assert await probe(*key.secrets) is Found.MEMBER
-    assert await probe("") is await probe("guess") is Found.REFUSAL
+    key = await until_one_key(cluster)
+    assert await probe(cluster, world, *key.secrets) is Found.MEMBER
+    for secret in ("", "guess"):
+        assert await probe(cluster, world, secret) is Found.REFUSAL
 
 
 @simulated(1, **SECURED)
@@ -291,27 +299,103 @@ async def test_servers_that_kept_only_their_key_files_form_a_new_cluster(cluster
     await until_one_key(cluster)
 
 
-@simulated()
-async def test_a_held_cluster_admits_by_token_and_gets_its_key_when_all_are_back(
-    cluster, monkeypatch
-):
+async def start_last_release(cluster, monkeypatch, name, **settings):
+    """Start a server that, like one of 0.6.0, has no server key and knows no call about it."""
+
+    def refuse(*_):
+        raise Refused("unknown call")
+
+    def without_key(*arguments):
+        key_file = ServerKeyFile(*arguments)
+        key_file.key = ServerKey()
+        return key_file
+
+    def without_calls(*arguments, **options):
+        secrets = ServerSecrets(*arguments, **options)
+        secrets.answer = secrets.accept_key = refuse
+        secrets.key_file.store = lambda _: None
+        return secrets
+
     with monkeypatch.context() as patch:
         patch.setattr(tags, "FORMAT_VERSION", 13)
-        await cluster.form(3, **SECURED)
+        patch.setattr(server_role, "ServerKeyFile", without_key)
+        patch.setattr(server_role, "ServerSecrets", without_calls)
+        await cluster.start(name, **settings)
+
+
+async def form_held_cluster(cluster, monkeypatch):
+    cluster.expect(3, **SECURED)
+    for name in ("s0", "s1", "s2"):
+        await start_last_release(cluster, monkeypatch, name)
+    await cluster.until_voters(3)
+    await eventually(lambda: cluster.writes("s0", token=ROOT))
     await cluster.manage("PUT", "/v1/lictor/operator/format", {"Hold": True})
-    cluster.crash("s2")
-    for name in ("s0", "s1"):
+
+
+async def upgrade(cluster, *names):
+    for name in names:
         await cluster.restart(name)
+        await cluster.until_ready(name)
+
+
+@simulated()
+async def test_a_held_cluster_admits_by_token_and_gets_its_key_when_all_are_upgraded(
+    cluster, world, monkeypatch
+):
+    await form_held_cluster(cluster, monkeypatch)
+    await upgrade(cluster, "s0", "s1")
+    cluster.crash("s2")
     await cluster.start("x", **NO_TOKEN)
     await cluster.start("s3", bootstrap_expect=None)
     await assert_stays_out(cluster, "x")
     assert await is_member(cluster, "s3")
     await cluster.stop("x")
     await cluster.start("s2", **NO_TOKEN)
-    await cluster.until_ready()
-    assert key_of(cluster, "s0") == ServerKey()
-    await cluster.manage("PUT", "/v1/lictor/operator/format", {"Hold": False})
     await until_one_key(cluster)
+    assert (await cluster.manage("GET", "/v1/lictor/operator/format"))["Hold"]
+    assert await probe(cluster, world, "") is Found.REFUSAL
+
+
+@pytest.mark.parametrize("is_all_at_once", [False, True])
+@simulated()
+async def test_servers_with_a_key_go_back_under_a_hold_and_are_upgraded_again(
+    cluster, monkeypatch, is_all_at_once
+):
+    await form_held_cluster(cluster, monkeypatch)
+    await upgrade(cluster, "s0", "s1", "s2")
+    await until_one_key(cluster)
+    for name in ("s2", "s1", "s0"):
+        others = [each for each in cluster.servers if each != name]
+        cluster.crash(name, *(others if is_all_at_once else ()))
+        await start_last_release(cluster, monkeypatch, name)
+        for other in others if is_all_at_once else ():
+            await cluster.start(other)
+        await cluster.until_ready()
+        assert await cluster.writes(name, token=ROOT)
+    await upgrade(cluster, "s0", "s1", "s2")
+    await until_one_key(cluster)
+
+
+@simulated()
+async def test_only_a_member_that_has_gone_back_is_exempt_from_the_key(cluster, monkeypatch):
+    await form_held_cluster(cluster, monkeypatch)
+    await upgrade(cluster, "s0", "s1", "s2")
+    await until_one_key(cluster)
+    await cluster.stop("s2")
+    await start_last_release(cluster, monkeypatch, "s2")
+    await start_last_release(cluster, monkeypatch, "x", **NO_TOKEN)
+    await cluster.stop("s1")
+    with monkeypatch.context() as patch:  # as if its gossip were forged
+        patch.setattr(tags, "FORMAT_VERSION", 13)
+        await cluster.start("s1")
+    await assert_stays_out(cluster, "x")
+    is_exempt = cluster.agents["s0"].port.is_exempt
+    assert [name for name in cluster.servers if is_exempt(raft_of(cluster, name).node_id)] == ["s2"]
+    await start_last_release(cluster, monkeypatch, "s3", bootstrap_expect=None)
+    await asyncio.sleep(SETTLE)
+    assert not await is_member(cluster, "s3"), "it cannot prove a token"
+    assert await admit(cluster, "s3") == 200
+    await cluster.until_ready("s3")
 
 
 @pytest.mark.parametrize("client_is_first", [True, False])
