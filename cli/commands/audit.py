@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import codecs
+import io
 import sys
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +23,7 @@ from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.model.audit import OUTCOMES, AuditMatch, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
 from lictor.runtime.os_text import open_error
-from lictor.runtime.text import split_encoding
+from lictor.runtime.text import encoding_of
 
 from .base import Group
 
@@ -170,26 +169,12 @@ def _exported(agent: HTTPClient, after: int) -> Iterator[bytes]:
 
 
 def _read(path: str) -> Iterable[bytes]:
+    """The lines of a file as they were hashed: in UTF-8, and without their ends."""
     try:
-        with sys.stdin.buffer if path == "-" else Path(path).open("rb") as file:
-            lines = iter(lambda: file.readline(MAX_LINE), b"")
-            first, encoding = split_encoding(next(lines, b""))
-            content: Iterable[bytes] = chain([first] if first else [], lines)
-            if encoding != "UTF-8":
-                content = _utf8_lines(content, encoding)
-            for line in content:
-                yield line.removesuffix(b"\n").removesuffix(b"\r")
+        with sys.stdin.buffer if path == "-" else Path(path).open("rb") as source:
+            file = io.BufferedReader(source)  # its peek waits for a slow pipe to fill the buffer
+            text = io.TextIOWrapper(file, encoding_of(file.peek()), "replace", newline="\n")
+            while line := text.readline(MAX_LINE):
+                yield line.removesuffix("\n").removesuffix("\r").encode()
     except OSError as error:
         raise Failure(f"Error reading the audit file: {open_error(error, path)}") from error
-
-
-def _utf8_lines(chunks: Iterable[bytes], encoding: str) -> Iterator[bytes]:
-    """The lines of a text that a shell saved in ``encoding``, as they were hashed."""
-    rest = b""
-    for text in codecs.iterdecode(chunks, encoding, "replace"):
-        *lines, rest = (rest + text.encode()).split(b"\n")
-        yield from lines
-        if len(rest) > MAX_LINE:
-            break
-    if rest:
-        yield rest

@@ -29,6 +29,7 @@ from lictor.process.errors import Failure, Silent, UsageError, error_prefix
 from lictor.process.signals import termination_interrupts
 from lictor.process.terminal import as_text, echo, echo_block
 from lictor.runtime.escaping import escape
+from lictor.runtime.text import NotText, decode_verbatim
 
 from .base import command
 from .event import FiredEvent, filter_query
@@ -138,7 +139,7 @@ def _job(args: tuple[str, ...], *, shell: bool, wait: float) -> Job:
     if args == ("-",):
         if not shell:
             raise Failure("Error: a script from stdin needs a shell, so leave out -shell=false")
-        script = read_data("-")
+        script = _script()
         if script:
             return Job(script=script, wait=nanoseconds)
     elif " ".join(args):
@@ -146,6 +147,17 @@ def _job(args: tuple[str, ...], *, shell: bool, wait: float) -> Job:
             return Job(command=" ".join(args), wait=nanoseconds)
         return Job(args=args, wait=nanoseconds)
     raise UsageError("Error: COMMAND is required, or - for a script on stdin")
+
+
+def _script() -> bytes:
+    """The script on stdin as a shell needs it. A binary payload in it keeps its bytes."""
+    try:
+        text = decode_verbatim(read_data("-"), "surrogateescape")
+    except NotText as error:
+        raise Failure(f"Error reading the script: {error}") from error
+    if text.count("\r\n") == text.count("\n"):  # saved on Windows
+        text = text.replace("\r\n", "\n")
+    return text.encode(errors="surrogateescape")
 
 
 def _binding(

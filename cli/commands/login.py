@@ -51,7 +51,7 @@ def login(
     except OSError as error:
         raise Failure(open_error(error, bearer_token_file)) from error
     except NotText as error:
-        raise Failure(f"The bearer token in {bearer_token_file} is not valid UTF-8") from error
+        raise Failure(f"Error reading the bearer token: {bearer_token_file}: {error}") from error
     if not bearer_token:
         raise Failure(f"Error: the -bearer-token-file {bearer_token_file} is empty")
     sink = regular_target(token_sink_file)  # before the login, whose token would be left behind

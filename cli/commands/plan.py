@@ -33,7 +33,7 @@ from lictor.process.terminal import echo, echo_data, echo_styled
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import ACL_KINDS, KV
 from lictor.runtime.os_text import open_error
-from lictor.runtime.text import split_encoding
+from lictor.runtime.text import encoding_of
 
 from .base import command
 
@@ -204,9 +204,11 @@ def _compare(
 
 
 def _windows_mark(value: bytes) -> str:
-    text, encoding = split_encoding(value)
-    if len(text) < len(value):
-        return "a byte order mark" + ("" if encoding == "UTF-8" else f" and is {encoding}")
+    encoding = encoding_of(value)
+    if encoding == "utf-8-sig":
+        return "a byte order mark"
+    if encoding in {"utf-16", "utf-32"}:  # without a mark, the codec's name has the byte order
+        return f"a byte order mark and is {encoding.upper()}"
     return "Windows line ends (CRLF)" if b"\r\n" in value and b"\0" not in value else ""
 
 

@@ -25,6 +25,8 @@ help that `lictor COMMAND -h` prints.
 - A stray word, a repeated flag that takes one value, and a flag after the arguments are errors.
   The command then changes nothing. To pass an argument that looks like one of the command's flags,
   put `--` before the arguments. The words after the child of `lock` or `watch` belong to the child.
+- Text in a file or on standard input may be UTF-8 or UTF-16, with or without a byte order mark.
+  A value for `kv put` keeps its exact bytes.
 - Each `CONSUL_` environment variable is also read as `LICTOR_`, which takes precedence.
 - Commands and sidecars honour `http_proxy`, `https_proxy` and `no_proxy` for an agent on another
   host.

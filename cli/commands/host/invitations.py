@@ -159,7 +159,7 @@ def withdraw(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
 def _id_in(text: str) -> str:
     """Only an ID may go into the URL, which proxies log."""
-    if text.startswith(invitation_text.PREFIX):
+    if invitation_text.PREFIX in text:
         try:
             text = invitation_text.decode(text).id
         except ValueError as error:

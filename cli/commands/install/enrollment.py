@@ -12,12 +12,11 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from lictor.daemon.hosts.enroll import MAX_FILE_BYTES, read_invitation, redeem
+from lictor.daemon.hosts.enroll import MAX_FILE_BYTES, decode_invitation, read_invitation, redeem
 from lictor.daemon.hosts.store import PENDING_KEY
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.registry.errors import InvalidConfig, Unavailable
-from lictor.registry.hosts import invitation_text
 from lictor.registry.hosts.invitation_text import InvitationText
 from lictor.registry.rpc.host_channel import Unverified
 from lictor.runtime.system import SystemDisk, system_runtime
@@ -30,9 +29,7 @@ def find_invitation(file: str, facts: Facts) -> InvitationText | None:
     """The one in ``file``, which a member may have deleted. Raises Failure or InvalidConfig."""
     if file == "-":
         try:
-            return invitation_text.decode(
-                sys.stdin.buffer.read(MAX_FILE_BYTES).decode(errors="replace")
-            )
+            return decode_invitation(sys.stdin.buffer.read(MAX_FILE_BYTES))
         except ValueError as error:
             raise Failure(f"Error: cannot enroll with standard input: {error}") from error
     try:

@@ -26,6 +26,7 @@ from lictor.process.terminal import echo, echo_block, echo_data, echo_styled
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.join import Difference, Effect
 from lictor.runtime.os_text import open_error
+from lictor.runtime.text import decode_verbatim
 
 FEDERATION: Final = "/v1/lictor/federation"
 EXIT_NOT_FEDERATED: Final = 2
@@ -182,7 +183,9 @@ def _obstacles(plan: Plan, digest: str, *, accepts_changes: bool) -> list[str]:
 
 def _ask(plan: Plan) -> None:
     echo(f'Join {plan.datacenter} to {plan.primary_datacenter}? Only "yes" proceeds.', err=True)
-    if sys.stdin is None or sys.stdin.readline().strip() != "yes":
+    answer = sys.stdin.buffer.readline() if sys.stdin else b""
+    # In UTF-16 the line ends inside its line feed, and that half of a character is ignored.
+    if decode_verbatim(answer, "ignore").strip() != "yes":
         raise Failure("Nothing was changed. To join without being asked, use -digest or -yes.")
 
 

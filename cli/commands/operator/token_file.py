@@ -17,6 +17,7 @@ from lictor.cli.commands.init.inventory import Token
 from lictor.cli.commands.init.plan import INVENTORY, SECRET, File, encode
 from lictor.process.errors import Failure
 from lictor.process.files import saving
+from lictor.runtime.text import NotText, decode_verbatim
 
 _ASSIGNMENT: Final = re.compile(r"(?m)^([ \t]*(?:export +)?(?:LICTOR|CONSUL)_HTTP_TOKEN=)(.*)$")
 
@@ -41,7 +42,7 @@ class TokenFile:
         """The secret that the file has now. Raises Failure unless there is exactly one."""
         if not stat.S_ISREG(self.path.stat().st_mode):
             raise Failure(f"Error: {self.path} is not a regular file")
-        text = os.fsdecode(self.path.read_bytes())
+        text = self._text()
         found = {text.strip()}
         if self.is_shell:
             values = (match[2] for match in _ASSIGNMENT.finditer(text))
@@ -69,7 +70,7 @@ class TokenFile:
 
     def switch(self, journal: Journal) -> None:
         """Save the new secret durably, also in the other files of a folder of ``lictor init``."""
-        before, text = self.path.stat(), os.fsdecode(self.path.read_bytes())
+        before, text = self.path.stat(), self._text()
         if self.is_shell:
             for match in _ASSIGNMENT.finditer(text):
                 text = templates.with_replaced(text, match[0], match[1] + journal.new.secret)
@@ -80,7 +81,7 @@ class TokenFile:
             if (created.st_uid, created.st_gid) != (before.st_uid, before.st_gid):
                 os.fchown(file.fileno(), before.st_uid, before.st_gid)
             os.fchmod(file.fileno(), stat.S_IMODE(before.st_mode))
-            file.write(os.fsencode(text))
+            file.write(text.encode(errors="surrogateescape"))
         if os.fsencode(journal.old.secret) in (self.directory.read(INVENTORY) or b""):
             inventory = self.directory.inventory()
             if inventory is not None and inventory.management.secret == journal.old.secret:
@@ -94,3 +95,9 @@ class TokenFile:
             if each.name[:-8] in prefixes:
                 each.unlink()
         self.journal_path.unlink()
+
+    def _text(self) -> str:
+        try:
+            return decode_verbatim(self.path.read_bytes(), "surrogateescape")
+        except NotText as error:
+            raise Failure(f"Error reading {self.path}: {error}") from error

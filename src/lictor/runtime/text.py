@@ -1,19 +1,12 @@
-"""Decodes text files as editors save them. Every command and the agent read text through this."""
+"""Decodes text as editors save it and shells pipe it, for every command and for the agent."""
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 import unicodedata
 from typing import Final
 
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "UTF-32LE"),  # before UTF-16's mark, which is its prefix
-    (codecs.BOM_UTF32_BE, "UTF-32BE"),
-    (codecs.BOM_UTF16_LE, "UTF-16LE"),
-    (codecs.BOM_UTF16_BE, "UTF-16BE"),
-    (codecs.BOM_UTF8, "UTF-8"),
-)
 _CURLY_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 _LONE_CR: Final = re.compile(r"\r(?!\n)")
 """A line end that our parsers would not see: a comment would swallow the lines after it."""
@@ -23,35 +16,33 @@ class NotText(ValueError):
     """The bytes are not valid in their encoding. The message names the line."""
 
 
-def decode_text(content: bytes) -> str:
-    """``content`` as UTF-8, UTF-16 or UTF-32, without a byte order mark.
+def encoding_of(start: bytes) -> str:
+    """The codec for the text that begins with ``start``: a form of UTF-8, UTF-16 or UTF-32.
 
     A legacy encoding such as Windows-1252 cannot be told from its relatives, and is not guessed.
+    """
+    return json.detect_encoding(start)
+
+
+def decode_verbatim(content: bytes, errors: str = "strict") -> str:
+    """The characters of ``content``, without a byte order mark. ``errors`` is as for a codec.
 
     Raises:
-        NotText: it is none of these.
+        NotText: a byte is not valid in the encoding.
     """
-    content, encoding = split_encoding(content)
     try:
-        return _LONE_CR.sub("\n", content.decode(encoding))
+        return content.decode(encoding_of(content), errors)
     except UnicodeDecodeError as error:
-        line = content[: error.start].decode(encoding, "replace").count("\n") + 1
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
         raise NotText(
-            f"line {line} is not valid {encoding} (byte 0x{content[error.start]:02X}); "
-            "save the file as UTF-8"
+            f"line {line} is not valid {error.encoding.upper()} "
+            f"(byte 0x{error.object[error.start]:02X}); save the file as UTF-8"
         ) from error
 
 
-def split_encoding(content: bytes) -> tuple[bytes, str]:
-    """The start of a text without its byte order mark, and the name of its encoding."""
-    for mark, encoding in _MARKS:
-        if content.startswith(mark):
-            return content[len(mark) :], encoding
-    # Without a mark, UTF-16 shows in its first two characters, which are ASCII in our formats.
-    zeros = [byte == 0 for byte in content[:4]]
-    if zeros == [False, True, False, True]:
-        return content, "UTF-16LE"
-    return content, "UTF-16BE" if zeros == [True, False, True, False] else "UTF-8"
+def decode_text(content: bytes) -> str:
+    """``content`` for a parser: every line ends with a line feed. Raises NotText."""
+    return _LONE_CR.sub("\n", decode_verbatim(content))
 
 
 def json_hint(text: str, at: int) -> str:

@@ -38,9 +38,9 @@ def join(lictor, agent, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(snapshot, "save_verified", lambda _, path: Path(path).touch())
 
-    def run(*flags, answer="", **fields):
+    def run(*flags, answer="", encoding="utf-8", **fields):
         agent.answers |= {PLAN: plan(**fields), JOIN: plan(**fields)}
-        monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(answer.encode(encoding))))
         return lictor("operator", "federation", "join", *flags)
 
     return run
@@ -60,6 +60,12 @@ def test_a_join_saves_what_is_replaced_and_sends_the_digest(join, agent, tmp_pat
     assert {path.stat().st_mode & 0o777 for path in saved} == {0o600}
     assert (tmp_path / "join-d1/dc2-d1.snap").exists()
     assert join("-yes").code == 0, "the files of an interrupted join are no obstacle"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+def test_the_answer_is_read_however_a_shell_encodes_it(join, encoding):
+    assert join(answer="no\r\n", encoding=encoding).code == 1
+    assert join(answer="yes\r\n", encoding=encoding).code == 0
 
 
 @pytest.mark.parametrize(

@@ -68,6 +68,15 @@ async def test_a_run_that_ends_after_any_request_is_completed_by_the_next(cluste
 
 
 @with_acls(1)
+async def test_a_token_file_that_powershell_wrote_is_rotated(cluster, cli, file):
+    file.write_text(f"{ROOT}\r\n", encoding="utf-16")
+    done = await cli(cluster, *ROTATE, f"-token-file={file}")
+    assert done.code == 0, done.text
+    new = file.read_text().strip()
+    assert await managers(cluster, new) == [new] != [ROOT]
+
+
+@with_acls(1)
 async def test_agents_that_use_the_token_stop_it_and_other_managers_are_listed(cluster, cli, file):
     other = await cluster.manage("PUT", "/v1/acl/token", MANAGES)
     await cluster.call("c", "PUT", "/v1/agent/token/agent", {"Token": ROOT}, token=ROOT)

@@ -26,7 +26,7 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.rpc.host_channel import HostChannel, Unverified
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Disk, Runtime
-from lictor.runtime.text import split_encoding
+from lictor.runtime.text import decode_verbatim
 
 from .store import PENDING_KEY, save
 
@@ -110,8 +110,7 @@ async def redeem(
 def read_invitation(file: Path, disk: Disk) -> InvitationText:
     """The invitation in ``file``. Raises InvalidConfig."""
     try:
-        content, encoding = split_encoding(disk.read_start(file, MAX_FILE_BYTES))
-        return invitation_text.decode(content.decode(encoding, "replace"))
+        return decode_invitation(disk.read_start(file, MAX_FILE_BYTES))
     except OSError as error:
         reason = (error.strerror or "it cannot be read").lower()
         if invitation_text.PREFIX in str(file):  # which must not reach a log
@@ -119,6 +118,11 @@ def read_invitation(file: Path, disk: Disk) -> InvitationText:
         raise InvalidConfig(f"Cannot enroll with {file}: {reason}") from error
     except ValueError as error:
         raise InvalidConfig(f"Cannot enroll with {file}: {error}") from error
+
+
+def decode_invitation(content: bytes) -> InvitationText:
+    """The invitation in ``content``, whatever bytes surround it. Raises ValueError."""
+    return invitation_text.decode(decode_verbatim(content, "replace"))
 
 
 def _stored_key(path: Path, disk: Disk) -> str:
