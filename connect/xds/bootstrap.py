@@ -61,7 +61,7 @@ RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 20,
 }
 _AGENT_LAYERS: Final = [
-    # Envoy asks for nothing else until these arrive, and an older agent never sends them
+    # Envoy asks for nothing else until these arrive, and Consul never sends them
     {
         "name": name,
         "rtds_layer": {"name": name, "rtds_config": ADS | {"initial_fetch_timeout": "3s"}},

@@ -31,6 +31,8 @@ ACCESS_LOG_KEY: Final = "lictor_access_log_service"
 RUNTIME_KEY: Final = "lictor-runtime"
 TRACE_KEY: Final = "lictor-trace-ids"
 LEASE_KEY: Final = "lictor-fail-closed-after"
+BOOTSTRAP_KEYS: Final = frozenset({ACCESS_LOG_KEY, RUNTIME_KEY, TRACE_KEY, LEASE_KEY})
+"""Every bootstrap of ours has these four."""
 GRACE_KEY: Final = "lictor-credential-grace"
 INJECTOR_KEY: Final = "lictor-injects-token"
 STANDALONE_KEY: Final = "lictor-standalone"
@@ -52,17 +54,15 @@ class Client:
     token: str = field(default="", repr=False)
     version: Version = Feature.ALL
     """The version that an Envoy reports."""
-    reports_traffic: bool = False
-    """Whether its bootstrap has :data:`AGENT_CLUSTER`, for the access log service."""
-    has_runtime: bool = False
-    """Whether its bootstrap has :data:`RUNTIME_LAYER` and :data:`LOG_LAYER`."""
-    logs_traces: bool = False
-    """Whether it logs trace IDs. Adding that to an Envoy from 0.3.0 would drain its listeners."""
-    has_lease: bool = False
-    """Whether it also has :data:`STATUS_LAYER` and :data:`LEASE_LAYER`, as from release 0.3.0.
+    has_lictor_bootstrap: bool = False
+    """Whether its bootstrap has :data:`AGENT_CLUSTER` and the four runtime layers.
 
-    An Envoy without them keeps the filter chains of 0.2, so that upgrading its agent drains none.
+    A bootstrap from Consul's ``connect envoy``, or a hand-written one, does not.
     """
+    is_outdated: bool = False
+    """Whether its bootstrap has only some of :data:`BOOTSTRAP_KEYS`, so that it is refused."""
+    reports_traffic: bool = False
+    """Whether its listeners log to the agent, which needs Lictor's bootstrap."""
     fail_closed_after: float = 0.0
     """The length of its lease in seconds; 0 if that never ends."""
     credential_grace: float = CREDENTIAL_GRACE

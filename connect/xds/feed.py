@@ -41,6 +41,10 @@ RECHECK_INTERVAL: Final = 2.0
 
 SLICE: Final = 0.01
 """Seconds of compiling for a proxyless client in one turn."""
+OUTDATED: Final = (
+    "Envoy's bootstrap is from Lictor 0.3.0 or earlier; "
+    "restart Envoy with the `lictor connect envoy` of this release"
+)
 
 
 class StreamError(ConnectError):
@@ -76,6 +80,8 @@ async def authorize(agent: LocalAgent, token: str, service: str) -> Authorizer:
 
 async def authorize_proxy(agent: LocalAgent, client: Client) -> tuple[str, str]:
     """The kind of the client's registration, and the service it acts as. Raises StreamError."""
+    if client.is_outdated:
+        raise StreamError("FAILED_PRECONDITION", OUTDATED)
     authorizer, found = await authorize(agent, client.token, ""), agent.service(client.node_id)
     service = (found.proxy.destination_service_name or found.name) if found else ""
     if not (
@@ -118,9 +124,7 @@ class Feed:
         self.certificate_expiry = 0
         self.trust = ""
         now = agent.runtime.clock.now
-        self.observer: Observer = (
-            former.observer if former else Observer(has_routes=client.has_lease, now=now)
-        )
+        self.observer: Observer = former.observer if former else Observer(now=now)
         self.taps: TapSender = former.taps if former else TapSender(agent, self.observer.tap)
         self.taps.token = client.token
         self.callers = DeniedCallers(client.node_id)

@@ -22,7 +22,7 @@ ENFORCING_KINDS: Final = ("connect-proxy", "terminating-gateway")
 
 def parts(client: Client) -> Iterator[Part]:
     """The parts of the lease, if the bootstrap of ``client`` has its layers."""
-    if client.has_lease:
+    if client.has_lictor_bootstrap:
         yield Part("lease", layers, ({},))
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 
 from .client import (
-    ACCESS_LOG_KEY,
+    BOOTSTRAP_KEYS,
     GRACE_KEY,
     IDENTITY_KEY,
     INJECTOR_KEY,
@@ -16,11 +16,9 @@ from .client import (
     LEASE_KEY,
     MIN_LEASE,
     PROXYLESS_KEY,
-    RUNTIME_KEY,
     SCHEDULED_KEY,
     STANDALONE_KEY,
     TOKEN_KEY,
-    TRACE_KEY,
     Client,
 )
 from .feed import StreamError
@@ -40,15 +38,15 @@ def client_of(node: Any, token: str) -> Client:
     build = node.user_agent_build_version.version
     version = (build.major_number, build.minor_number)
     is_recent = version >= Feature.ALL
+    is_from_lictor = not BOOTSTRAP_KEYS.isdisjoint(metadata)
     return Client(
         node_id=node.id,
         # gRPC's own xDS client cannot send headers
         token=checked_token(token or metadata.get(TOKEN_KEY, "")),
         version=version if any(version) else Feature.ALL,  # gRPC's own client has none
-        has_runtime=RUNTIME_KEY in metadata,
-        reports_traffic=ACCESS_LOG_KEY in metadata,
-        logs_traces=TRACE_KEY in metadata,
-        has_lease=LEASE_KEY in metadata,
+        has_lictor_bootstrap=is_from_lictor,
+        is_outdated=is_from_lictor and not metadata.keys() >= BOOTSTRAP_KEYS,
+        reports_traffic=is_from_lictor,
         fail_closed_after=lease and max(lease, MIN_LEASE),
         credential_grace=_seconds(metadata, GRACE_KEY, CREDENTIAL_GRACE),
         injects_token=INJECTOR_KEY in metadata,

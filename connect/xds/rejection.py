@@ -19,7 +19,7 @@ from . import lease
 from .client import LEASE_LAYER, Client
 from .compiler import Compiler
 from .resource import CLUSTER, EXTENSION, JSON, LISTENER, RUNTIME, Built, Definition, Part, Resource
-from .resources import revocation
+from .resources import rbac, revocation
 from .resources.inbound import LOCAL_APP, PUBLIC
 from .runtime_keys import CLOSED, REASON, REJECTED
 from .stream import MAX_NAME, MAX_NAMES, Response
@@ -36,7 +36,8 @@ RETRY_DELAY: Final = 1.0
 """Seconds that the agent adds to Envoy's own backoff after that."""
 MAX_HELD: Final = 256
 """Names of one type. Further listeners are removed on the next stream."""
-_CLOSING_PREFIXES: Final = ("lictor.rbac.", "lictor.connections.")
+_RBAC_PREFIX: Final = "lictor.rbac."
+_CLOSING_PREFIXES: Final = (_RBAC_PREFIX, "lictor.connections.")
 """Of the filters that name a service whose intentions the Envoy enforces."""
 
 
@@ -90,21 +91,24 @@ class RejectedStream:
             (marker,) = _compiled([Definition(CLUSTER, {"name": MARKER})])
             yield Response(CLUSTER, "marker", (replace(marker, version=str(int(now * 1000))),))
             since = now
-        is_due = now >= since + self.client.credential_grace
+        is_due = self.client.is_outdated or now >= since + self.client.credential_grace
         if is_due or now >= since + ROTATION_TIME:
             held = self.held.get(RUNTIME, {})
             layers = _compiled(self._layers(is_due=is_due))
             if changed := tuple(each for each in layers if held.get(each.name) != each.version):
                 yield Response(RUNTIME, "status", changed)
+        if self.client.is_outdated and (denying := self._denying_filters()):
+            yield Response(EXTENSION, "deny", denying)
         if is_due and (closing := self._closing(listeners)):
             yield Response(LISTENER, "close", (), removed=closing)
 
     def _layers(self, *, is_due: bool) -> Built:
-        if self.client.has_lease:
-            status: JSON = {REJECTED: 100, REASON: self.reason}
-            status[CLOSED] = 100 if is_due and self.code in TOKEN_CODES else 0
-            yield from lease.layers(status)
-        if self.client.has_runtime and is_due:  # a removed listener serves on while it drains
+        if not self.client.has_lictor_bootstrap:
+            return
+        status: JSON = {REJECTED: 100, REASON: self.reason}
+        status[CLOSED] = 100 if is_due and self.code in TOKEN_CODES else 0
+        yield from lease.layers(status)
+        if is_due:  # a removed listener serves on while it drains
             services = sorted({name.split(".", 2)[2] for name in self.held.get(EXTENSION, {})})
             tables = tuple(
                 revocation.Table(each, others_stay=False, exceptions=frozenset())
@@ -112,9 +116,17 @@ class RejectedStream:
             )
             yield from revocation.runtime(tables)
 
+    def _denying_filters(self) -> tuple[Resource, ...]:
+        """Deny the requests on draining connections, also if the bootstrap lacks the runtime."""
+        held = self.held.get(EXTENSION, {})
+        names = (name for name in held if name.startswith(_RBAC_PREFIX))
+        filters = _compiled(Definition(EXTENSION, rbac.deny_requests(name)) for name in names)
+        return tuple(each for each in filters if held[each.name] != each.version)
+
     def _closing(self, listeners: Iterable[str]) -> tuple[str, ...]:
         """A deregistered sidecar keeps its upstreams, for an application that is stopping."""
-        if self.code in REGISTRATION_CODES and LOCAL_APP in self.held.get(CLUSTER, {}):
+        is_deregistered = self.code in REGISTRATION_CODES and not self.client.is_outdated
+        if is_deregistered and LOCAL_APP in self.held.get(CLUSTER, {}):
             return tuple(name for name in listeners if name.startswith(f"{PUBLIC}:"))
         return tuple(listeners)
 

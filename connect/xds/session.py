@@ -41,7 +41,7 @@ class Session:
         self.version = version
         self._clock = clock
         self._metrics = metrics
-        self._stream = Stream(delta=delta, has_runtime=client.has_runtime)
+        self._stream = Stream(delta=delta, has_runtime=client.has_lictor_bootstrap)
         self._staged_update = StagedUpdate(self._stream)
         self._host = Host(self._stream, is_envoy=not client.proxyless)
         self._feed: Feed | None = None

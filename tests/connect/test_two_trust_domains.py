@@ -54,7 +54,7 @@ def test_the_built_in_proxy_accepts_the_same_services_in_each_domain(phase, acce
 def envoy(phase, protocol):
     given = in_phase(phase)
     given = replace(given, public=replace(given.public, bind=PUBLIC, protocol=protocol))
-    client = Client(node_id="db", has_runtime=True, reports_traffic=True)
+    client = Client(node_id="db", has_lictor_bootstrap=True, reports_traffic=True)
     built = (it for part in sidecar.parts(given, client) for it in part.build(*part.arguments))
     return {(it.type_url, it.name): it.config for it in built if isinstance(it, Definition)}
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from dataclasses import replace as with_fields
@@ -45,7 +44,7 @@ from lictor.connect.xds.resources.authorization import (
     mesh_filter_chain,
     revocation_part,
 )
-from lictor.connect.xds.resources.base import HTTP_PROTOCOLS, duration, extension
+from lictor.connect.xds.resources.base import HTTP_PROTOCOLS, duration
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.routes import (
@@ -261,12 +260,10 @@ def _listeners(
 def _listeners_for(
     context: Context, served: list[_Served], binds: list[Address], added: Filters
 ) -> Iterator[Definition]:
-    chains, tcp = list[JSON](), []
+    chains = list[JSON]()
     for each in served:
-        if each.destination.protocol not in HTTP_PROTOCOLS:
-            if added.http_only:
-                continue
-            tcp.append(each)
+        if each.destination.protocol not in HTTP_PROTOCOLS and added.http_only:
+            continue
         both = Filters(
             http=added.http + each.added.http, network=added.network + each.added.network
         )
@@ -285,36 +282,9 @@ def _listeners_for(
             # a chain each: one whose names change is drained
             snis = (renamed(name, [each.domain], domain) for domain in context.connection_domains)
             chains += (for_names([sni], chain) for sni in snis)
+    # Denied connections never reach a TCP proxy's log. One log of the listener has those of all
+    # services, because a change of it would drain every connection.
+    end_logs = agent_logs(context.client, "inbound", "tcp", WILDCARD)
     for listener in listeners(context, "terminating", binds, chains, added):
-        listener.config["access_log"] = [*listener.config["access_log"], *_end_logs(context, tcp)]
+        listener.config["access_log"] = [*listener.config["access_log"], *end_logs]
         yield listener
-
-
-def _end_logs(context: Context, tcp: list[_Served]) -> list[JSON]:
-    """The listener's logs of ended connections: the denied never reach a TCP proxy's log.
-
-    Changing them drains all connections. So there is one for all services, except in an Envoy
-    that an earlier release started, which keeps the form that it has.
-    """
-    if context.client.has_lease:
-        return agent_logs(context.client, "inbound", "tcp", WILDCARD)
-    return [
-        log | {"filter": _sni_filter(each)}
-        for each in tcp
-        for log in agent_logs(context.client, "inbound", "tcp", each.destination.service)
-    ]
-
-
-def _sni_filter(served: _Served) -> JSON:
-    """An access log filter for the connections to a service.
-
-    It names no trust domain, since a change of the listener's log drains all its connections.
-    """
-    starts = (name.removesuffix(served.domain) for name in served.names)
-    expression = " || ".join(
-        f"connection.requested_server_name.startsWith({json.dumps(each, ensure_ascii=False)})"
-        for each in starts
-    )
-    message = "access_loggers.filters.cel.v3.ExpressionFilter"
-    name = "envoy.access_loggers.extension_filters.cel"
-    return {"extension_filter": extension(name, message, expression=expression)}

@@ -74,7 +74,9 @@ def effective(settings: AccessLogs, client: Client) -> AccessLogs:
     """The ``settings`` with which the listeners of ``client`` are built."""
     is_default = replace(settings, type=settings.type or "stdout") == _DEFAULT
     return (
-        SwitchedLogs() if client.has_runtime and (is_default or not settings.enabled) else settings
+        SwitchedLogs()
+        if client.has_lictor_bootstrap and (is_default or not settings.enabled)
+        else settings
     )
 
 
@@ -177,7 +179,7 @@ def http_logs(settings: AccessLogs, reported: list[JSON], *, probe: str) -> JSON
 def outbound_http_logs(settings: AccessLogs, client: Client, protocol: str, service: str) -> JSON:
     """The members of a caller's HTTP connection manager. The agent also gets its open requests."""
     reported = agent_logs(client, "outbound", protocol, service)
-    if not reported or not client.has_lease:
+    if not reported:
         return {"access_log": [*operator_logs(settings), *reported]}
     return {
         "access_log": [*operator_logs(settings, _HTTP_ENDED), *reported],
@@ -213,9 +215,9 @@ def agent_logs(
         "buffer_size_bytes": BUFFER_BYTES,
     }
     members: JSON = {}
-    if is_http and client.logs_traces:
+    if is_http:
         members["additional_request_headers_to_log"] = [TRACEPARENT]
-    details = _details(direction, protocol) if client.has_lease else ""
+    details = _details(direction, protocol)
     if details and client.formats_tags:
         common["custom_tags"] = [{"tag": DETAILS_TAG, "value": details}]
     elif details and is_http:

@@ -88,7 +88,7 @@ def authorization_parts(
     given = _Authorization(context, destination, policy, normalization.overrides_for(added))
     yield Part(destination.resource("peers"), _allowed_peers, (given, roots_pem))
     yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
-    if context.client.has_runtime:
+    if context.client.has_lictor_bootstrap:
         yield Part(destination.resource("connections"), _connection_filter, (given,))
 
 
@@ -179,9 +179,9 @@ def mesh_filter_chain(
     reported = agent_logs(
         context.client, "inbound", protocol, destination.service, destination.redirected_to
     )
-    revokes = context.client.has_runtime and context.client.reports_traffic
+    revokes = context.client.reports_traffic
     closing = revocation.network_filters(_table(context, destination, policy)) if revokes else []
-    if context.client.has_lease:
+    if context.client.has_lictor_bootstrap:
         closing.append(revocation.LEASE_FILTER)
     probe = revocation.PROBE if revokes else ""
     if protocol not in HTTP_PROTOCOLS:
@@ -192,9 +192,7 @@ def mesh_filter_chain(
             # RBAC decides at the first byte, by which time a banner could have been sent
             upstream_connect_mode="ON_DOWNSTREAM_TLS_HANDSHAKE",
             max_early_data_bytes=64 << 10,
-            **tcp_logs(
-                context.access_logs, reported, probe=probe if context.client.has_lease else ""
-            ),
+            **tcp_logs(context.access_logs, reported, probe=probe),
             **members,
         )
         if context.client.is_standalone:
@@ -213,13 +211,13 @@ def mesh_filter_chain(
         name,
         protocol=protocol,
         filters=[*_http_authorization(destination), *added.http],
-        reads_route=bool(reported) and context.client.has_lease,
+        reads_route=bool(reported),
         **http_logs(context.access_logs, reported, probe=probe),
         forward_client_cert_details=(
             "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"
         ),
         set_current_client_cert_details={"uri": True},
-        local_reply_config=_mark_unreached() if context.client.has_lease else None,
+        local_reply_config=_mark_unreached() if context.client.has_lictor_bootstrap else None,
         early_header_mutation_extensions=[DEFAULT_SCHEME],
         merge_slashes=settings.merge_slashes,
         path_with_escaped_slashes_action=settings.path_with_escaped_slashes_action or None,
@@ -250,7 +248,7 @@ def _mark_unreached() -> JSON:
 
 def _draining_filters(context: Context, destination: Destination, policy: Policy) -> list[JSON]:
     """For a chain whose streams the agent cannot see: it changes with the denied, and so drains."""
-    if not context.client.has_lease:
+    if not context.client.has_lictor_bootstrap:
         return []
     denied = version_of(str(_table(context, destination, policy).boundaries()).encode())
     return [revocation.LEASE_FILTER | {"name": f"lictor.lease.{denied}"}]

@@ -335,7 +335,7 @@ def _upstream_clusters(
         config |= protocol_options(
             upstream.protocol, common_http_protocol_options=common, **filters
         )
-        if upstream.protocol in HTTP_PROTOCOLS and context.client.has_lease:
+        if upstream.protocol in HTTP_PROTOCOLS and context.client.has_lictor_bootstrap:
             config["metadata"] = _pool_version(context)
         config["outlier_detection"] = outlier_detection(upstream.ejection)
         config["circuit_breakers"] = circuit_breakers(

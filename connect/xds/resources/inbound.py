@@ -226,7 +226,11 @@ def _public_listener(
         cluster=LOCAL_APP,
         added=Filters(http=[*added.http, limiter], network=added.network),
     )
-    if public.protocol not in HTTP_PROTOCOLS and context.client.has_lease and chain["filters"]:
+    if (
+        public.protocol not in HTTP_PROTOCOLS
+        and context.client.has_lictor_bootstrap
+        and chain["filters"]
+    ):
         chain["filters"].insert(0, REFUSE_WHILE_DOWN)
     _limit_connections(chain, public.max_connections)
     generated = with_chain(chain)

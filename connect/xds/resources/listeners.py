@@ -168,7 +168,7 @@ def http_connection_manager(
     }
     client = context.client
     upgrade_types = (
-        upgrades.COMMON if client.has_lease and client.holds_upgrades else ("websocket",)
+        upgrades.COMMON if client.has_lictor_bootstrap and client.holds_upgrades else ("websocket",)
     )
     merged = {
         "common_http_protocol_options": common | members.get("common_http_protocol_options", {}),

@@ -21,7 +21,7 @@ from .routes import connection_hash
 
 def network_filter(context: Context, stat_prefix: str, upstream: Upstream, at: str = "") -> JSON:
     """The last filter of a chain. It needs :func:`resources` with the same arguments."""
-    if not context.client.has_lease:
+    if not context.client.has_lictor_bootstrap:
         return _proxy(context, stat_prefix, upstream)
     # a container that goes takes its part away, which must not change the chain of its address
     whole = replace(upstream, part="") if upstream.chain else upstream
@@ -35,7 +35,7 @@ def network_filter(context: Context, stat_prefix: str, upstream: Upstream, at: s
 
 def resources(context: Context, stat_prefix: str, upstream: Upstream | None, at: str = "") -> Built:
     """The settings of that filter."""
-    if upstream is not None and context.client.has_lease:
+    if upstream is not None and context.client.has_lictor_bootstrap:
         name = {"name": _name(stat_prefix, upstream) + at}
         yield Definition(EXTENSION, _proxy(context, stat_prefix, upstream) | name)
 
@@ -47,8 +47,6 @@ def _name(stat_prefix: str, upstream: Upstream) -> str:
 
 def _proxy(context: Context, stat_prefix: str, upstream: Upstream) -> JSON:
     reported = agent_logs(context.client, "outbound", "tcp", upstream.name)
-    members = tcp_logs(
-        context.access_logs, reported, failures=True, lists_open=context.client.has_lease
-    )
+    members = tcp_logs(context.access_logs, reported, failures=True, lists_open=True)
     members |= connection_hash(upstream.load_balancer) | connect_retries(upstream)
     return tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)

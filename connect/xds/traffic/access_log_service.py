@@ -12,7 +12,6 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from lictor import phrases
-from lictor.connect.intentions.flows import TCP
 from lictor.connect.proxycfg.watches import TERMINATING
 from lictor.connect.xds.feed import Feed, StreamError, authorize
 from lictor.connect.xds.local_agent import LocalAgent
@@ -193,8 +192,6 @@ def _receivers(
         return DeniedCallers(), Observer()
     if traffic.by_sni:
         traffic.link(feed.callers.tables, partial(_may_write, authorizer))
-    if traffic.protocol == TCP and not feed.client.has_lease:
-        feed.callers.note_loss(traffic.table, "Envoy's bootstrap is too old to list connections")
     return feed.callers, feed.observer
 
 

@@ -176,7 +176,7 @@ class Traffic:
         grpc_status, route, cluster = fields.details(tag[: fields.MAX_DETAILS])
         destination = common.route_name[:MAX_NAME] if self.service == "*" else self.service
         target = None
-        if observer.has_routes and (destination or route):
+        if destination or route:
             # the endpoint's cluster, which after a failover is not the route's
             route, target = route or DEFAULT_ROUTE, observer.targets.get(common.upstream_cluster)
             if target is None:
@@ -240,15 +240,14 @@ class Traffic:
 
     def _outbound_connection(self, entry: Any, observer: Observer, now: float, wall: int) -> None:
         common = entry.common_properties
-        kind, targets, target = common.access_log_type, observer.targets, None
+        kind, targets = common.access_log_type, observer.targets
         if observer.ports.containers:
             observer.ports.note(common, is_connected=kind == TcpUpstreamConnected)
         if self._redirected_to:
             return
-        if observer.has_routes:
-            tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
-            target = targets.get(common.upstream_cluster)
-            target = target or targets.get(fields.details(tag)[2], NO_TARGET)
+        tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
+        target = targets.get(common.upstream_cluster)
+        target = target or targets.get(fields.details(tag)[2], NO_TARGET)
         key: Key = (observer.service, self.service, "outbound", "tcp", "", target)
         if kind == TcpPeriodic:
             observer.counters.still_open(fields.stream(common), key, now=now)

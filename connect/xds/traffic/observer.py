@@ -27,9 +27,7 @@ MAX_FORMER_CLUSTERS: Final = 256
 class Observer:
     """Shared by the access log streams of one proxy."""
 
-    def __init__(self, *, has_routes: bool = False, now: Callable[[], float] = float) -> None:
-        self.has_routes = has_routes
-        """Whether entries have routes and gRPC statuses; not in the filter chains of 0.2."""
+    def __init__(self, *, now: Callable[[], float] = float) -> None:
         self.counters = Counters()
         self.paths = PathCounters()
         self.ports = FailingPorts(now)

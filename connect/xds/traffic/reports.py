@@ -83,7 +83,7 @@ async def _report_status(
             edges=counts.edges,
             unreached=feed.observer.ports.lasting() or None,
             paths=feed.observer.paths.drain(),
-            routes=counts.routes if feed.reports_traffic and feed.observer.has_routes else None,
+            routes=counts.routes if feed.reports_traffic else None,
             routes_truncated=counts.truncated,
         )
         since = clock.now()

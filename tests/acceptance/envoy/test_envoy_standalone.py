@@ -22,6 +22,7 @@ from support.processes import free_port, lictor_command
 from support.sidecars import application, dial, echo, intend, register, swallow
 
 from lictor.connect.envoy.launch import packaged_binary
+from lictor.connect.xds.client import TRACE_KEY
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
@@ -53,13 +54,13 @@ class Host:
                         return
                     (agent if each is envoy else envoy).sendall(data)
 
-    def start(self, binary, name, serve=echo, **config):
+    def start(self, binary, name, serve=echo, *, edit=bytes, **config):
         app = self.stack.enter_context(application(serve))
         self.ports[name] = register(self.agent, name, app.port, config=config)
         command = [*lictor_command(), "connect", "envoy", "-bootstrap", f"-sidecar-for={name}"]
         command += [*self.flags, f"-admin-bind=127.0.0.1:{free_port()}"]
         words = ["--disable-hot-restart", "--concurrency", "1", "-l", "error", "--config-yaml"]
-        process = subprocess.Popen([binary, *words, subprocess.check_output(command)])
+        process = subprocess.Popen([binary, *words, edit(subprocess.check_output(command))])
         self.stack.callback(self.stack.enter_context(process).kill)
 
         def listens():
@@ -160,6 +161,43 @@ def test_a_denied_caller_that_only_reads_does_not_wait_for_the_drain_time(host):
             intend(host.agent, "web", name, "deny")
         wait_for("the end of the stream", lambda: not has_stream())
         wait_for("the end of the connection", lambda: not receives(tcp))
+
+
+def test_an_envoy_with_an_outdated_bootstrap_fails_closed(host):
+    """A relay hides one key of the bootstrap, as if the agent had been upgraded under Envoy."""
+    is_upgraded, key = threading.Event(), TRACE_KEY.encode()
+    plaintext = host.agent.get("/v1/lictor/xds/ports")["Plaintext"]
+
+    def relay(envoy):
+        hides_key = is_upgraded.is_set()
+        with suppress(OSError), dial(plaintext) as agent:
+            while hides_key == is_upgraded.is_set():
+                for each in select.select([envoy, agent], [], [], 0.1)[0]:
+                    if not (data := each.recv(65536)):
+                        return
+                    shown = data.replace(key, key.upper()) if hides_key else data
+                    (agent if each is envoy else envoy).sendall(shown)
+
+    def through_relay(printed):
+        bootstrap = json.loads(printed)
+        del bootstrap["layered_runtime"]["layers"][1:]  # the oldest bootstraps have no such layers
+        cluster = bootstrap["static_resources"]["clusters"][0]
+        del cluster["transport_socket"]
+        endpoint = cluster["load_assignment"]["endpoints"][0]["lb_endpoints"][0]["endpoint"]
+        port = host.stack.enter_context(application(relay)).port
+        endpoint["address"] = {"socket_address": {"address": "127.0.0.1", "port_value": port}}
+        return json.dumps(bootstrap)
+
+    host.set_protocol("shop", "http")
+    host.start(packaged_binary(), "shop", respond, edit=through_relay)
+    request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+    with host.connect("web", "shop") as web:
+        assert receives(web, request)[9:12] == b"200"
+        is_upgraded.set()
+        wait_for("a denial on the open connection", lambda: b" 200 " not in receives(web, request))
+    wait_for("a closed port", lambda: not host.status("shop", "/"))
+    (error,) = streams(host.agent)["shop-sidecar-proxy"]["Errors"]
+    assert "lictor connect envoy" in error
 
 
 @pytest.mark.release

@@ -45,7 +45,7 @@ from lictor.connect.xds.traffic.denied_callers import GRACE, DeniedCallers
 from lictor.connect.xds.traffic.entries import Traffic
 from lictor.connect.xds.traffic.observer import Observer
 
-CLIENT = Client(node_id="db", has_runtime=True, has_lease=True, reports_traffic=True)
+CLIENT = Client(node_id="db", has_lictor_bootstrap=True, reports_traffic=True)
 INBOUND = "other_ports:0.0.0.0:15006"
 OUTBOUND = "outbound_listener:127.0.0.1:15001"
 SNI = f"api.default.dc1.internal.{DOMAIN}"

@@ -51,7 +51,7 @@ def closing(observer, now):
 
 @pytest.fixture
 def observer():
-    route(found := Observer(has_routes=True), "one", ONE)
+    route(found := Observer(), "one", ONE)
     return found
 
 

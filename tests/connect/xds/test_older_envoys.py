@@ -28,7 +28,7 @@ FIRST_WITH = {
 def parts(minor, **settings):
     public = Public(bind=PUBLIC, app=APP, protocol="http", **settings)
     client = Client(
-        node_id="db", version=(1, minor), has_runtime=True, has_lease=True, reports_traffic=True
+        node_id="db", version=(1, minor), has_lictor_bootstrap=True, reports_traffic=True
     )
     given = snapshot(authority().leaf(uri("db")), public=public)
     return adapted(sidecar.parts(given, client), client.version)

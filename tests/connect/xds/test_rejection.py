@@ -4,7 +4,7 @@ import pytest
 
 from lictor.connect.xds.client import LEASE_LAYER, STATUS_LAYER, Client
 from lictor.connect.xds.rejection import RejectedStream
-from lictor.connect.xds.resource import CLUSTER, LISTENER, RUNTIME
+from lictor.connect.xds.resource import CLUSTER, EXTENSION, LISTENER, RUNTIME
 
 LISTENERS = {"public_listener:0.0.0.0:21000": "1", "db:127.0.0.1:9191": "1"}
 
@@ -15,7 +15,7 @@ def held():
 
 
 def reconnect(held, code, now, *, has_lease=True):
-    client = Client(node_id="p", has_runtime=has_lease, has_lease=has_lease, is_scheduled=True)
+    client = Client(node_id="p", has_lictor_bootstrap=has_lease, is_scheduled=True)
     responses = list(RejectedStream(client, code, "why", held).responses(now))
     for response in responses:
         held[response.type_url] |= {each.name: each.version for each in response.resources}
@@ -55,6 +55,14 @@ def test_a_deregistered_sidecar_keeps_its_upstreams(held):
     for now in (0, 3600):
         reconnect(held, "NOT_FOUND", now)
     assert list(held[LISTENER]) == ["db:127.0.0.1:9191"]
+
+
+def test_an_outdated_envoy_denies_and_loses_every_listener_at_once(held):
+    held[EXTENSION] = {"lictor.rbac.web": "1"}
+    client = Client(node_id="p", has_lictor_bootstrap=True, is_outdated=True)
+    *_, denying, closing = RejectedStream(client, "FAILED_PRECONDITION", "why", held).responses(0)
+    assert [each.name for each in denying.resources] == ["lictor.rbac.web"]
+    assert set(closing.removed) == set(LISTENERS)
 
 
 def test_a_new_envoy_gets_nothing():

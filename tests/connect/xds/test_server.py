@@ -15,6 +15,7 @@ from support.processes import free_port
 from support.xds_client import DeltaClient
 
 from lictor.connect.traffic.telemetry import trust_digest
+from lictor.connect.xds.client import BOOTSTRAP_KEYS
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, RUNTIME, SECRET
 from lictor.daemon import grpc_ports, grpc_relay
 from lictor.testing import running_agent
@@ -444,7 +445,7 @@ async def deny(agent, caller):
 
 async def logging_proxy(agent, held=None):
     """A client that has the versions ``held``, and the versions that it is then sent."""
-    metadata = {"lictor-runtime": "true", "lictor_access_log_service": "true"}
+    metadata = dict.fromkeys(BOOTSTRAP_KEYS, "0")
     proxy, versions = DeltaClient(agent.channel, PROXY, ROOT, **metadata), {}
     await proxy.warm_up()
     for type_url, name in ((EXTENSION, "lictor.rbac.web"), (RUNTIME, "lictor")):

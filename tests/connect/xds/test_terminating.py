@@ -22,8 +22,8 @@ def sni(name):
     return f"{name}.default.dc1.internal.{DOMAIN}"
 
 
-def without_chains(*, has_lease=True, **protocols):
-    client = Client(node_id="out", reports_traffic=True, has_lease=has_lease)
+def without_chains(**protocols):
+    client = Client(node_id="out", reports_traffic=True, has_lictor_bootstrap=True)
     served = [
         terminating._Served(Destination(*each), Policy(), Filters(), (sni(each[0]),), DOMAIN, 0, {})
         for each in protocols.items()
@@ -52,12 +52,6 @@ def test_http_callers_are_asked_for_a_new_handshake_every_minute():
     manager = chain_of("http")["filters"][-1]["typed_config"]
     assert manager["common_http_protocol_options"]["max_connection_duration"] == "60s"
     assert manager["http1_safe_max_connection_duration"]
-
-
-def test_an_older_envoy_keeps_a_log_for_each_service():
-    logs = without_chains(has_lease=False, a="http", b="tcp", c="tcp")["access_log"]
-    names = [each["typed_config"]["common_config"]["log_name"] for each in logs]
-    assert names == ["inbound:tcp:b", "inbound:tcp:c"]
 
 
 @pytest.mark.parametrize(

@@ -8,16 +8,15 @@ from lictor.connect.traffic.latency import FINE_BOUNDS
 from lictor.connect.traffic.tap import Tap
 from lictor.connect.traffic.telemetry import MAX_EDGES, MAX_ROUTES, ProxyReport, report_error
 from lictor.connect.xds.client import Client
-from lictor.connect.xds.resources import authorization, clusters, outbound, tcp_upstream
+from lictor.connect.xds.resources import authorization, clusters
 from lictor.connect.xds.resources.access_logs import BUFFER_BYTES, DETAILS_TAG
 from lictor.connect.xds.resources.context import Context
-from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.traffic.backlog import MAX_UNREAD, Backlog
 from lictor.connect.xds.traffic.counters import MAX_OPEN, OPEN_TIMEOUT, Counters
 from lictor.connect.xds.traffic.entries import Traffic
 from lictor.connect.xds.traffic.observer import MAX_FORMER_CLUSTERS, Observer
 
-OLDER = Context(client=Client(node_id="web", reports_traffic=True), trust_domains=("a.consul",))
+CONTEXT = Context(client=Client(node_id="web", reports_traffic=True), trust_domains=("a.consul",))
 
 
 def upstream(name, protocol="http"):
@@ -26,8 +25,8 @@ def upstream(name, protocol="http"):
 
 
 def calling(name, observer=None, kind="connect-proxy"):
-    observer = observer or Observer(has_routes=True)
-    observer.follow(kind, "web", list(clusters.upstream_parts(OLDER, upstream(name))))
+    observer = observer or Observer()
+    observer.follow(kind, "web", list(clusters.upstream_parts(CONTEXT, upstream(name))))
     return observer
 
 
@@ -46,26 +45,6 @@ def counts(observer, message, log_name="outbound:http:api"):
 def is_reportable(found):
     own = {"proxy_id": "web", "service": "web", "data_plane": "envoy"}
     return not report_error(ProxyReport(**own, edges=found.edges, routes=found.routes))
-
-
-def test_an_older_envoy_keeps_its_filter_chains():
-    destination = authorization.Destination("web", "grpc")
-    config = [
-        outbound.upstream_filters(OLDER, upstream("api"), Filters()),
-        tcp_upstream.network_filter(OLDER, "db", upstream("db", "tcp")),
-        authorization.mesh_filter_chain(
-            OLDER, destination, Policy(), name="in", cluster="app", added=Filters()
-        ),
-    ]
-    for addition in ("custom_tags", "flush_interval", "lictor-route", "duration_filter"):
-        assert addition not in str(config)
-
-
-@pytest.mark.parametrize("log_name", ["outbound:http:api", "outbound:http:*"])
-def test_an_older_envoy_counts_edges_only(log_name):
-    found = counts(calling("api", Observer()), request(500, tag="", route_name="api"), log_name)
-    assert [(it.destination, it.requests, it.failures) for it in found.edges] == [("api", 1, 1)]
-    assert not found.routes
 
 
 @pytest.mark.parametrize(
@@ -159,7 +138,7 @@ def test_a_sidecar_does_not_tap_its_outbound_requests():
 def test_an_intention_that_contradicts_the_verdict_is_not_named():
     policy = Policy(rules=(Rule(source="*", destination="api", action="deny"),))
     destination, observer = authorization.Destination("api", "http"), Observer()
-    parts = authorization.authorization_parts(OLDER, destination, policy, ())
+    parts = authorization.authorization_parts(CONTEXT, destination, policy, ())
     observer.follow("connect-proxy", "api", list(parts))
     assert observer.intention("web", "api", allowed=False) == "* => api (deny)"
     assert not observer.intention("web", "api", allowed=True)
