@@ -5,8 +5,9 @@ Source: behaviour observed on Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
+from difflib import get_close_matches
 from itertools import chain
 from typing import Any, Final, Literal, TypeAlias
 
@@ -71,6 +72,8 @@ _KINDS: Final = tuple(
     for resource in NAMED_RESOURCES
     for is_prefix in (False, True)
 )
+
+_READ_ONLY: Final = ("read", "list")
 
 OPERATOR_PARTS: Final[tuple[Resource, ...]] = ("mesh", "peering")
 """Resources for which the ``operator`` rule holds unless a policy has a rule of their own."""
@@ -208,27 +211,50 @@ def ignored_key(text: str) -> str:
 def ineffective_denies(text: str) -> Iterator[str]:
     """Each deny of valid rules that does not cover what it seems to, in words.
 
-    An unknown rule that only grants is spared, because it may be for a feature that Lictor lacks.
+    A ``read`` or ``list`` beside a ``write`` denies writes. An unknown rule that only grants is
+    spared, because it may be for a feature that Lictor lacks.
     """
-    if "deny" not in text.lower() and "\\" not in text:  # parsing is slow
+    rules, lowered = parse_rules(text), text.lower()
+    writable = {rule.resource for rule in rules if rule.access == "write"}
+    levels = ("deny", *(_READ_ONLY if writable else ()))
+    if not any(word in lowered for word in (*levels, "\\")):  # parsing is slow
         return
     items = _in_lower_case(items_of(text))
     for key, value in _unknown_items(items):
-        if _mentions_deny([key.rpartition(".")[2], value]):
+        if _mentions([key.rpartition(".")[2], value], ("deny",)):
             yield f"{_quoted(key)} is unknown, so its deny has no effect; correct or remove it"
+        elif _meant_resource(key) in writable and _mentions(value, _READ_ONLY):
+            yield f"{_quoted(key)} is unknown, so it prevents no write; correct or remove it"
     for kind, _, _ in _KINDS:
         for block in items.get(kind, []):
-            if any(isinstance(value, str) and _mentions_deny(value) for value in block.values()):
+            if any(_mentions(value, ("deny",)) for value in block.values() if type(value) is str):
                 yield f'a deny of {kind} has no name; write {kind} "NAME" {{ policy = "deny" }}'
-    for rule in parse_rules(text):
+    for rule in rules:
         # a key such as certs/*.example.com can exist
         is_pattern = rule.name.endswith("*") or "*" in rule.name.split("/")
-        if is_pattern and "deny" in {rule.access, rule.intentions}:
+        if is_pattern and ("deny" in {rule.access, rule.intentions} or _narrows(rule, rules)):
             start = rule.name.partition("*")[0]
             yield (
-                f"{rule} has a star, which is no pattern; name each one, or deny all names that "
+                f"{rule} has a star, which is no pattern; name each one, or cover all names that "
                 f"start so with {rule.resource}_prefix {_quoted(start)}"
             )
+
+
+def _narrows(rule: Rule, rules: Iterable[Rule]) -> bool:
+    """Whether ``rule`` takes away a write that one of ``rules`` grants."""
+    return rule.access in _READ_ONLY and any(
+        (wider.resource, wider.access, wider.is_prefix) == (rule.resource, "write", True)
+        and rule.name.startswith(wider.name)
+        for wider in rules
+    )
+
+
+def _meant_resource(key: str) -> str:
+    """The resource whose write a misspelled ``key`` would narrow; empty if it is like none."""
+    resources = {kind: resource for kind, resource, _ in _KINDS}
+    resources |= dict.fromkeys(OPERATOR_PARTS, "operator")
+    similar = get_close_matches(key, resources, n=1, cutoff=0.8)
+    return resources[similar[0]] if similar else ""
 
 
 def _unknown_items(items: dict[str, Any]) -> Iterator[tuple[str, Any]]:
@@ -243,8 +269,8 @@ def _unknown_items(items: dict[str, Any]) -> Iterator[tuple[str, Any]]:
                     yield f"{kind}.{key}", value
 
 
-def _mentions_deny(value: Any) -> bool:
-    """Whether a key or a string at any depth of ``value`` is ``deny``."""
+def _mentions(value: Any, levels: Container[str]) -> bool:
+    """Whether a key or a string at any depth of ``value`` is one of ``levels``."""
     pending = [value]
     while pending:
         match pending.pop():
@@ -252,7 +278,7 @@ def _mentions_deny(value: Any) -> bool:
                 pending += [*block, *block.values()]
             case list() as elements:
                 pending += elements
-            case str() as word if word.strip().lower() == "deny":
+            case str() as word if word.strip().lower() in levels:
                 return True
     return False
 

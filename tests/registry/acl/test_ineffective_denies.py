@@ -36,6 +36,16 @@ def test_a_deny_in_a_misspelled_block_is_refused_and_a_grant_is_not(kind):
         assert not any(map(rules_problem, both_forms(wrong, "deny/", policy="read")))
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_rule_without_effect_is_refused_if_it_would_narrow_a_write(kind):
+    wide = f'{kind.removesuffix("_prefix")}_prefix "" {{ policy = "write" }} '
+    narrow = [both_forms(wrong, "a", policy="read")[0] for wrong in misspellings(kind)]
+    for rule in (*narrow, both_forms(kind, "a/*", policy="read")[0]):
+        assert_refused_but_loaded(wide + rule)
+        assert rules_problem('acl = "write" ' + rule) == ""
+    assert rules_problem(wide + 'identity "a" { policy = "read" }') == ""
+
+
 @pytest.mark.parametrize("resource", UNNAMED)
 def test_a_deny_of_a_misspelled_resource_without_names_is_refused(resource):
     for wrong in misspellings(resource):
