@@ -10,7 +10,7 @@ the run, and refuses every packet that an owned table has not let through.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Final, TypeAlias
@@ -154,15 +154,16 @@ def owned_ports(listing: str) -> set[int]:
     return set(map(int, re.findall(r"^table inet lictor-port-(\d+)-", listing, re.MULTILINE)))
 
 
-def owned_tables(listing: str, port: int) -> list[str]:
-    """The names of the owned tables in ``listing`` that hold ``port``."""
-    return re.findall(rf"^table inet (lictor-port-{port}-\d+)$", listing, re.MULTILINE)
+def owned_tables(listing: str, port: int | None = None) -> list[str]:
+    """The names of the owned tables in ``listing``; with a ``port``, of those that hold it."""
+    number = r"\d+" if port is None else port
+    return re.findall(rf"^table inet (lictor-port-{number}-\d+)$", listing, re.MULTILINE)
 
 
-def admitted_user(table: str) -> int | None:
-    """The ``user`` of an owned table. ``table`` is the output of ``list table``."""
-    found = re.search(r"skuid != (\d+)", table)
-    return int(found[1]) if found else None
+def admitted_users(table: str, port: int) -> set[int]:
+    """The only users that an owned table lets reach ``port``, from the output of ``list table``."""
+    rules = re.findall(rf"tcp dport {port} .*", table)
+    return set(map(int, re.findall(r"skuid != (\d+)", " ".join(rules))))
 
 
 def lasting_tables(listing: str) -> list[tuple[str, int, str]]:
@@ -188,13 +189,11 @@ def obsolete_tables(listing: str, use: PortUse, is_listening: Callable[[int], bo
     return [it[0] for it in lasting_tables(listing) if it[1] not in held and is_obsolete(*it)]
 
 
-def owned_table(name: str, port: int, addresses: OwnAddresses, *, user: int | None) -> str:
-    """A table that lets only the local ``user`` reach ``port``; for ``None``, all local users.
-
-    The table belongs to its socket.
-    """
-    others = [] if user is None else [f"meta skuid != {user} reject with tcp reset"]
-    chains = _port_chains(port, addresses, [*others, f"meta priority set {PASSED}"], 0)
+def owned_table(name: str, port: int, addresses: OwnAddresses, *, users: Set[int]) -> str:
+    """A table that lets only the local ``users`` reach ``port``. It belongs to its socket."""
+    others = " ".join(f"meta skuid != {user}" for user in sorted(users))
+    local = [f"{others} reject with tcp reset", f"meta priority set {PASSED}"]
+    chains = _port_chains(port, addresses, local, 0)
     return "\n".join([f"table inet {name} {{", "flags owner", *chains, "}"])
 
 

@@ -7,9 +7,9 @@ from typing import Final
 
 from lictor.cli.api import operator_access
 from lictor.client.http import agent_socket
+from lictor.run.sidecar_users import PROXY_USER
 
 USER: Final = "lictor"
-PROXY_USER: Final = "lictor-proxy"
 
 CONFIG: Final = Path("/etc/lictor")
 SETTINGS: Final = CONFIG / "install.hcl"

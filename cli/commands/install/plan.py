@@ -21,6 +21,7 @@ from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.addresses import is_any
 from lictor.registry.hosts.credentials import CA_FILE
+from lictor.run.sidecar_users import PROXY_USER
 from lictor.shell import command_line
 
 from . import layout, templates
@@ -195,7 +196,7 @@ def local(listeners: Sequence[Listen]) -> Listen:
 
 
 def _users(facts: Facts) -> Iterator[Change]:
-    for name, home in ((USER, str(DATA)), (layout.PROXY_USER, "/nonexistent")):
+    for name, home in ((USER, str(DATA)), (PROXY_USER, "/nonexistent")):
         if name not in facts.groups:
             yield Run(("groupadd", "--system", name))
         if name not in facts.users:

@@ -23,6 +23,7 @@ from lictor.process.errors import Failure
 from lictor.registry.config import sources
 from lictor.registry.config.legacy import lookup, migrate
 from lictor.registry.hosts.credentials import read_credentials
+from lictor.run.sidecar_users import PROXY_USER
 
 from . import layout, system
 from .consul.record import Replaced
@@ -148,7 +149,7 @@ def _ignore(warning: str) -> None:
 
 def _known(find: Callable[[str], object]) -> frozenset[str]:
     found = set()
-    for name in (USER, layout.PROXY_USER):
+    for name in (USER, PROXY_USER):
         with suppress(KeyError):
             find(name)
             found.add(name)

@@ -64,7 +64,7 @@ SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     **dict.fromkeys(
         ("admin_addr", "workers", "fail_closed_after", "credential_grace"), ("builtin", "envoy")
     ),
-    "close_port": ("builtin", "envoy"),
+    "close_port": ("builtin", "envoy", "node-proxy"),
     "access_log": ("builtin",),
     "sidecar_port": ("builtin", "envoy", "node-proxy"),
 }

@@ -158,6 +158,7 @@ class Run:
             sidecar.start(self._on_task_end)
             stack.push_async_callback(sidecar.stop)
             await sidecar.wait_until_ready(deadline)
+            self._port.check_node_proxy(definition.public)
             log.info("sidecar ready")
         stack.push_async_callback(instance.stop)
         variables = await environment.load(deadline) if environment else {}

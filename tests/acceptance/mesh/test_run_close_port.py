@@ -17,7 +17,7 @@ from support.namespaces import Namespace, knocking
 from support.node_proxy import NodeProxy
 from support.own_firewall import WITHOUT_NET_ADMIN
 from support.polling import wait_for
-from support.processes import MESH
+from support.processes import MESH, lictor_command
 from support.runs import Runs, job, python
 
 from lictor.connect.firewall.kernel import FirewallError, Nftables
@@ -91,6 +91,11 @@ def outsiders(hosts):
         *(hosts.there(connects, each) for each in ADDRESSES),
         *(hosts.here.as_user(OTHER_USER, connects, each) for each in local),
     }
+
+
+def as_user(uid):
+    granted = "+net_admin,+dac_override"  # the interpreter may be in root's home
+    return ["setpriv", f"--reuid={uid}", f"--inh-caps={granted}", f"--ambient-caps={granted}"]
 
 
 def has_net_admin(status):
@@ -290,8 +295,7 @@ def test_the_address_for_probes_serves_only_probes_and_metrics(hosts, start, pla
 
 
 def test_another_user_cannot_call_as_the_service(hosts, start):
-    granted = "+net_admin,+dac_override"  # the interpreter may be in root's home
-    prefix = ["setpriv", "--reuid=4243", f"--inh-caps={granted}", f"--ambient-caps={granted}"]
+    prefix = as_user(4243)
     flags = ["-name=web", f"-port={PORT}", "-close-port", "-upstream=db:9000"]
     flags += ["-wait-for-upstreams=false", "-drain-delay=0s"]
     web = start(*flags, "--", "/bin/sh", "-c", "echo ran; exec /bin/sleep 300", prefix=prefix)
@@ -399,15 +403,41 @@ def test_a_caller_of_an_exposed_path_does_not_look_local(hosts, start, tmp_path,
     assert "Cannot" not in web.log
 
 
-def test_under_the_node_proxy_the_port_is_closed_to_other_hosts(hosts, start, tmp_path):
+def test_under_the_node_proxy_the_port_is_closed_to_other_hosts_and_users(hosts, start, tmp_path):
     proxy = NodeProxy(hosts.agent, [], tmp_path)
     try:
         hosts.here(proxy.start)
         web = start("-name=shared", *WEB[1:], "-node-proxy", *python(MIRROR, "0.0.0.0"))
         assert seen_as(hosts, start, "shared") == "192.0.0.8"
-        assert not hosts.there(connects, ADDRESSES[0])
-        assert hosts.here.as_user(OTHER_USER, connects, "127.0.0.1"), "the proxy may be any user"
+        assert outsiders(hosts) == {False}
         web.close()
+    finally:
+        proxy.stop()
+
+
+def test_a_run_fails_if_its_closed_ports_would_refuse_its_proxy_or_another_instance(
+    hosts, start, tmp_path
+):
+    def start_as(uid, port):
+        flags = ["-name=api", f"-port={port}", "-node-proxy", "-upstream=db:9000"]
+        flags += ["-wait-for-upstreams=false", "-drain-delay=0s"]
+        program = ["--", "/bin/sh", "-c", "echo ran; exec /bin/sleep 300"]
+        return start(*flags, *program, prefix=as_user(uid))
+
+    proxy = NodeProxy(hosts.agent, [], tmp_path, command=[*as_user(4243), *lictor_command()])
+    try:
+        hosts.here(proxy.start)
+        refused = start_as(4244, PORT)
+        assert (refused.wait(), refused.output, "4243" in refused.log) == (1, "", True)
+        first = start_as(4243, PORT)
+        first.until("its start", lambda: first.output)
+        assert not hosts.here.as_user(OTHER_USER, connects, "127.0.0.1", 9000)
+        refused = start_as(4244, PORT + 1)
+        assert (refused.wait(), refused.output, "9000" in refused.log) == (1, "", True)
+        second = start_as(4243, PORT + 1)
+        second.until("its start", lambda: second.output)
+        first.close()
+        second.close()
     finally:
         proxy.stop()
 

@@ -157,7 +157,6 @@ def test_the_last_of_two_ports_counts_with_a_warning(lictor, plans):
         ("-port=1 -public -close-port", 1, "-public"),
         ("-port=1 -public -close-port -rules-only", 1, "-public"),
         ("-port=1 -protocol=grpc -node-proxy", 1, "-node-proxy"),
-        ("-port=1 -close-port -node-proxy", 1, "-close-port"),
         ("-port=1 -envoy -node-proxy", 1, "-node-proxy"),
         ("-port=1 -node-proxy -credential-grace=1s", 1, "-credential-grace"),
         ("-port=1 -mesh -grpc-addr=:1", 1, "-grpc-addr"),

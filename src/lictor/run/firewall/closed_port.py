@@ -27,6 +27,7 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.process.interpreter import python_command
 from lictor.run.options import CannotClose, RunFailed, RunPlan
 from lictor.run.registration import other_listeners
+from lictor.run.sidecar_users import sidecar_users
 from lictor.run.sockets import is_loopback, is_own_host
 from lictor.runtime.supervision import hold_until_children_end
 from lictor.runtime.tasks import cancel_and_wait
@@ -59,8 +60,7 @@ class PortCloser:
             service=plan.name,
             unit=plan.unit,
         )
-        self._user = None if plan.data_plane == "node-proxy" else os.geteuid()
-        """Who may call the port. The node proxy is another user, whom we do not know."""
+        self._users = sidecar_users(plan.data_plane)
         try:
             self._firewall = Nftables()
         except FirewallError as error:
@@ -110,16 +110,27 @@ class PortCloser:
         process starts, and with ``upstreams`` only inside :meth:`closed`.
         """
         private = [
-            (host, it.port)
-            for it in upstreams
-            if self._user and not it.path and is_loopback(it.host)
-            for host in (("127.0.0.1", "::1") if it.host == "localhost" else (it.host,))
+            (host, each.port)
+            for each in upstreams
+            if os.geteuid() and not each.path and is_loopback(each.host)
+            for host in (("127.0.0.1", "::1") if each.host == "localhost" else (each.host,))
         ]
         name = rules.owned_name(self._use.port, os.getpid())
         with self._privileged, closing(self._firewall):
             if private:
+                self._with_privilege(lambda: self._refuse_shared({port for _, port in private}))
                 chain = rules.private_upstreams(name, private, user=os.geteuid())
                 self._with_privilege(lambda: self._firewall.run(chain))
+
+    def _refuse_shared(self, ports: Iterable[int]) -> None:
+        """The node proxy lets instances share upstream ports. Two users would block each other."""
+        if self._plan.data_plane != "node-proxy":
+            return
+        names = rules.owned_tables(self._firewall.run("list tables inet"))
+        tables = "\n".join(self._firewall.run(f"list table inet {name}") for name in names)
+        for port in ports:
+            if rules.admitted_users(tables, port) - {0, os.geteuid()}:
+                raise RunFailed(f"upstream port {port} is closed by another user's lictor run")
 
     def _with_privilege(self, work: Callable[[], T]) -> T:
         try:
@@ -137,15 +148,15 @@ class PortCloser:
         use, firewall = self._use, self._firewall
         listing = firewall.run("list tables inet")
         for other in rules.owned_tables(listing, use.port):
-            user = rules.admitted_user(firewall.run(f"list table inet {other}"))
-            if use.is_required or user != self._user:
+            users = rules.admitted_users(firewall.run(f"list table inet {other}"), use.port)
+            if use.is_required or users != self._users:
                 raise RunFailed(f"port {use.port} is closed by another lictor run, or its program")
         for note in lasting_tables.settle(use):
             log.warning("firewall settled", note=note)
         name = rules.owned_name(use.port, os.getpid())
 
         def tables(addresses: rules.OwnAddresses) -> str:
-            owned = rules.owned_table(name, use.port, addresses, user=self._user)
+            owned = rules.owned_table(name, use.port, addresses, users=self._users)
             lasting = rules.lasting_table(use.lasting_name, use.port, addresses)
             return f"{owned}\n{lasting}" if lasting_tables.is_needed(use) else owned
 

@@ -81,7 +81,7 @@ def install(firewall: Nftables, commands: Callable[[rules.OwnAddresses], str]) -
 def _closing(use: rules.PortUse, addresses: rules.OwnAddresses) -> str:
     """Commands that add the lasting table, but fail where no run could get through it."""
     trial = rules.owned_name(use.port, os.getpid())
-    owned = rules.owned_table(trial, use.port, addresses, user=os.geteuid())
+    owned = rules.owned_table(trial, use.port, addresses, users={os.geteuid()})
     lasting = rules.lasting_table(use.lasting_name, use.port, addresses)
     return f"{owned}\ndelete table inet {trial}\n{lasting}"
 

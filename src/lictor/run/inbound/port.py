@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.run.options import CannotClose, RunFailed, RunPlan
+from lictor.run.sidecar_users import PROXY_USER, sidecar_users
 from lictor.runtime.linux.capabilities import drop_net_admin, has_net_admin
+from lictor.runtime.linux.tcp_table import listening_users
 
 if TYPE_CHECKING:
     from lictor.run.firewall.closed_port import PortCloser
@@ -65,6 +67,15 @@ class Port:
         """Close ``upstreams`` to other users along with the port, and make no further change."""
         if self._closer is not None:
             self._closer.finish(upstreams if self.is_closed else ())
+
+    def check_node_proxy(self, listener: Address | None) -> None:
+        """Raise RunFailed if the closed port would refuse the node proxy that has ``listener``."""
+        if self.is_closed and listener is not None and self._plan.data_plane == "node-proxy":
+            for user in listening_users(listener.port) - sidecar_users(self._plan.data_plane):
+                raise RunFailed(
+                    f"the node proxy runs as user {user}, who cannot call the closed port; run it "
+                    f"as {PROXY_USER} or as this program's user, or add -public"
+                )
 
     def _give_up(self, error: CannotClose) -> None:
         if self._plan.must_close_port:
