@@ -4,7 +4,7 @@ import json
 import ssl
 import traceback
 from base64 import b64encode
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 
@@ -15,6 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from kubernetes.config import incluster_config
 from support.fake_kubernetes import FakeKubernetes
 from support.kubernetes_objects import write_kubeconfig
 
@@ -54,6 +55,8 @@ def test_a_token_file_is_followed_and_a_rejected_token_rests(kube, tmp_path, mon
     file, kube.tokens = tmp_path / "token", {"first"}
     file.write_text("first\n")
     monkeypatch.setattr(kubeconfig, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setattr(incluster_config, "SERVICE_TOKEN_FILENAME", str(file))
+    monkeypatch.setattr(incluster_config, "SERVICE_CERT_FILENAME", str(tmp_path / "ca.crt"))
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("KUBECONFIG", "")
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
@@ -135,17 +138,34 @@ def test_a_changed_kubeconfig_does_not_lead_to_another_cluster(kube, tmp_path):
         {"tokenFile": "two-lines"},
         {"tokenFile": "secret"},
         {"client-key": "secret"},
+        {"client-key": "secret\nmore"},
+        {"auth-provider": {"name": "oidc", "config": {"client-secret": "secret"}}},
         {"username": None, "password": "secret"},
     ],
 )
 def test_a_bad_kubeconfig_is_an_error_without_its_text(tmp_path, content):
     (tmp_path / "two-lines").write_text("secret\nmore\n")
-    path = write_kubeconfig(tmp_path / "config", "http://127.0.0.1:1", content)
+    path = write_kubeconfig(tmp_path / "config", "https://127.0.0.1:1", content)
     if isinstance(content, str):
         path.write_text(content)
     with pytest.raises(SyncError) as raised:
         api.connect(str(path), lambda: 0.0)
     assert "secret" not in str(raised.value).replace(str(tmp_path), "")
+
+
+def test_a_malformed_plugin_is_logged_without_its_entry(kube, tmp_path, caplog):
+    variables = [{"name": "KEY", "value": "hunter2"}, {"name": "PROFILE"}]
+    connect(tmp_path, kube.url, {"exec": {"apiVersion": "v1", "command": "true", "env": variables}})
+    assert "value" in caplog.text
+    assert "hunter2" not in caplog.text
+
+
+@pytest.mark.parametrize(("encoding", "is_read"), [("utf-8-sig", True), ("utf-16", False)])
+def test_a_kubeconfig_from_windows_is_read_or_its_encoding_named(kube, tmp_path, encoding, is_read):
+    path = write_kubeconfig(tmp_path / "config", kube.url, "token", "ca.crt")
+    path.write_text(path.read_text() + "\r\n", encoding=encoding)
+    with nullcontext() if is_read else pytest.raises(SyncError, match="UTF-8"):
+        assert api.connect(str(path), lambda: 0.0).cluster_id() == "one"
 
 
 def without_key_identifiers():

@@ -1,20 +1,21 @@
 """Clients of the optional ``kubernetes`` library, from a kubeconfig or a pod's service account.
 
-The library runs credential plugins. The files are read here, because it reads a token file once and
-untrimmed, quotes secrets in its errors, and verifies more strictly than kubectl since Python 3.13.
+``kubernetes.config`` loads the configuration. This module loads it again when a file changes, keeps
+the kubeconfig's secrets out of errors, and verifies TLS as kubectl does.
 """
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 import ssl
-from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import yaml
 
@@ -22,6 +23,8 @@ from .credentials import FollowedFiles, read_secret
 from .tls_context import add_trust_anchors, load_identity, new_context
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+_QUOTATION: Final = re.compile(r"((?<=File does not exist): | in (?=/)).*", re.DOTALL)
+"""The end of an error of the library: a whole entry, or a path that may be a misplaced key."""
 
 
 class BadKubeconfig(ValueError):
@@ -41,10 +44,9 @@ class Connection:
     """Whether the credentials can change although the files do not."""
 
 
-class _Section(NamedTuple):
-    fields: dict[str, Any]
-    folder: Path
-    """What its paths are relative to."""
+def without_secrets(error: object) -> str:
+    """The text of an error of the library, without what it quotes from the kubeconfig."""
+    return _QUOTATION.sub("", str(error))
 
 
 class Kubeconfig(FollowedFiles[Connection]):
@@ -60,10 +62,11 @@ class Kubeconfig(FollowedFiles[Connection]):
     def __init__(self, path: str, *, on_error: Callable[[Exception], None] | None = None) -> None:
         # as modules of any type: only some releases have annotations, and those are partial
         self.library: Any = import_module("kubernetes.client")
-        self._loaders: Any = import_module("kubernetes.config.kube_config")
+        self._loaders: Any = import_module("kubernetes.config")
+        logging.getLogger().addFilter(_hide_secrets)
         default = Path("~/.kube/config").expanduser()
         named = path or os.environ.get("KUBECONFIG") or (str(default) if default.exists() else "")
-        self._what = f"the kubeconfig {named}" if named else "a pod's service account"
+        self._what = f"the kubeconfig {named}" if named else "a kubeconfig or a pod's account"
         self._configs = [Path(it).expanduser().absolute() for it in named.split(os.pathsep) if it]
         self._named_files: list[Path] = []
         self._context = self._host = ""
@@ -71,106 +74,79 @@ class Kubeconfig(FollowedFiles[Connection]):
 
     def _read(self) -> Connection:
         try:
-            context, cluster, user = self._select() if self._configs else _service_account()
-            connection = self._connect(cluster, user)
-        except (BadKubeconfig, OSError) as error:
-            raise BadKubeconfig(f"cannot load {self._what}: {error}") from None
+            return self._connect()
+        except BadKubeconfig as error:
+            reason = str(error)
+        except self._loaders.ConfigException as error:
+            reason = without_secrets(error)
+        except OSError as error:  # without the path, which may be a secret in the wrong field
+            reason = f"it, or a file that it names, is unusable: {error.strerror or error}"
+        except UnicodeDecodeError:
+            reason = "it, or a file that it names, is not valid UTF-8; save the file as UTF-8"
         except Exception as error:  # noqa: BLE001 - of any type, and it may quote the file
             reason = f"it is malformed ({type(error).__name__})"
-            raise BadKubeconfig(f"cannot load {self._what}: {reason}") from None
-        self._context, self._host = context, connection.host
-        return connection
+        raise BadKubeconfig(f"cannot load {self._what}: {reason}")
 
-    def _select(self) -> tuple[str, _Section, _Section]:
-        """The context's name, its cluster and its user."""
-        sections: dict[tuple[str, str], _Section] = {}
-        current = ""
-        for path in [each for each in self._configs if each.exists()] or self._configs:
-            document = yaml.safe_load(path.read_bytes()) or {}
-            current = document.get("current-context") or current
-            for kind in ("context", "cluster", "user"):
-                for entry in document.get(f"{kind}s") or ():
-                    section = _Section(dict(entry.get(kind) or {}), path.parent)
-                    sections.setdefault((kind, entry["name"]), section)
-        name = self._context if ("context", self._context) in sections else current
-        if ("context", name) not in sections:
-            raise BadKubeconfig("it has no current context")
-        context = sections["context", name].fields
-        cluster = sections.get(("cluster", context.get("cluster", "")))
-        if cluster is None or not cluster.fields.get("server"):
-            raise BadKubeconfig("it names no server")
-        if self._context not in {"", name} and cluster.fields["server"].rstrip("/") != self._host:
-            raise BadKubeconfig(f"it no longer has the context {self._context}")
-        user = sections.get(("user", context.get("user", "")), _Section({}, cluster.folder))
-        return name, cluster, user
-
-    def _connect(self, cluster: _Section, user: _Section) -> Connection:
-        files: list[Path] = []
-        authority = _pem(cluster, "certificate-authority", files)
-        identity = _pem(user, "client-certificate", files), _pem(user, "client-key", files)
-        login = {key: value for key, value in user.fields.items() if not key.startswith("client-")}
-        login |= {"token": _token(user, files)}
-        login.pop("tokenFile", None)
-        digest = sha256(repr((cluster.fields, login, authority, identity)).encode()).digest()
-        server = {key: it for key, it in cluster.fields.items() if key != "certificate-authority"}
-        document = {
-            "current-context": "only",
-            "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
-            "clusters": [{"name": "only", "cluster": server}],
-            "users": [{"name": "only", "user": login}],
-        }
+    def _connect(self) -> Connection:
         settings = self.library.Configuration()
-        loader = self._loaders.KubeConfigLoader(document, config_base_path=str(user.folder))
-        loader.load_and_set(settings)
-        if settings.cert_file:  # from a plugin
-            identity = Path(settings.cert_file).read_bytes(), Path(settings.key_file).read_bytes()
         settings.retries = 0
+        if self._configs:
+            context, user = self._load_context(settings)
+        else:
+            self._loaders.load_incluster_config(settings, try_refresh_token=False)
+            context, user = "", {"tokenFile": SERVICE_ACCOUNT / "token"}
+        if token := _token(user):  # the library would send the file's line end too
+            settings.api_key = dict.fromkeys(settings.api_key, f"Bearer {token}")
+            settings.refresh_api_key_hook = None
+        files = [settings.ssl_ca_cert, settings.cert_file, settings.key_file]
+        pems = [_pem(file) for file in files]
         client = self.library.ApiClient(settings)
         if settings.host.startswith("https"):
-            tls = _tls_context(authority, *identity, verify=settings.verify_ssl)
+            tls = _tls_context(*pems, verify=settings.verify_ssl)
             client.rest_client.pool_manager.connection_pool_kw.update(
                 ssl_context=tls, ca_certs=None, cert_file=None, key_file=None
             )
-        self._named_files = files
-        return Connection(client, settings.host, digest, bool({"exec", "auth-provider"} & {*login}))
+        self._named_files = [Path(file) for file in (*files, user.get("tokenFile")) if file]
+        self._context, self._host = context, settings.host
+        route = settings.host, settings.proxy, settings.tls_server_name
+        digest = sha256(repr((route, user, token, pems)).encode()).digest()
+        return Connection(client, settings.host, digest, "exec" in user or "auth-provider" in user)
+
+    def _load_context(self, settings: Any) -> tuple[str, dict[str, Any]]:
+        """Fill ``settings``; return the context's name and the fields of its user."""
+        files = list(filter(Path.is_file, self._configs))
+        if not files:
+            raise BadKubeconfig("it does not exist, or is not a regular file")
+        paths = os.pathsep.join(map(str, files))
+        contexts, current = self._loaders.list_kube_config_contexts(paths)
+        context = next((each for each in contexts if each["name"] == self._context), current)
+        self._loaders.load_kube_config(paths, context["name"], settings, persist_config=False)
+        if self._context not in {"", context["name"]} and settings.host != self._host:
+            raise BadKubeconfig(f"it no longer has the context {self._context}")
+        return context["name"], _user(files, context["context"].get("user"))
 
 
-def _service_account() -> tuple[str, _Section, _Section]:
-    host, port = (os.environ.get(f"KUBERNETES_SERVICE_{part}") for part in ("HOST", "PORT"))
-    if not (host and port):
-        raise BadKubeconfig("this is no pod, and no kubeconfig was found")
-    server = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
-    cluster = _Section({"server": server, "certificate-authority": "ca.crt"}, SERVICE_ACCOUNT)
-    return "", cluster, _Section({"tokenFile": "token"}, SERVICE_ACCOUNT)
+def _user(configs: list[Path], name: str | None) -> dict[str, Any]:
+    """The fields of the user ``name``. The library does not tell which token file it has read."""
+    for path in configs:
+        for entry in yaml.safe_load(path.read_bytes()).get("users") or ():
+            if entry["name"] == name:
+                user: dict[str, Any] = entry["user"]
+                if user.get("tokenFile"):
+                    user["tokenFile"] = path.parent / user["tokenFile"]
+                return user
+    return {}
 
 
-def _pem(section: _Section, key: str, files: list[Path]) -> bytes:
-    """The inline value of ``key``, or the content of its file, which is added to ``files``."""
-    if inline := section.fields.get(f"{key}-data"):
-        return b64decode(inline)
-    if not section.fields.get(key):
-        return b""
-    path: Path = section.folder / section.fields[key]
-    files.append(path)
-    try:
-        content = path.read_bytes()
-    except OSError as error:  # without the path, which may be a key in the wrong field
-        raise BadKubeconfig(f"its {key} cannot be read: {error.strerror}") from None
-    if not content:
-        raise BadKubeconfig(f"{path} is empty")
-    return content
-
-
-def _token(user: _Section, files: list[Path]) -> str:
-    """The bearer token, if any. A file wins over an inline one, and is added to ``files``."""
-    token = str(user.fields.get("token") or "").strip()
-    if name := user.fields.get("tokenFile"):
-        files.append(path := user.folder / name)
+def _token(user: dict[str, Any]) -> str:
+    """The bearer token, if any. A file wins over an inline one, as for kubectl."""
+    token = str(user.get("token") or "").strip()
+    if path := user.get("tokenFile"):
         try:
             token = read_secret(path) or token
-        except OSError as error:
+        except OSError:
             if not token:
-                raise BadKubeconfig(f"its token file cannot be read: {error.strerror}") from None
+                raise
         except ValueError as error:
             raise BadKubeconfig(f"{path}: {error}") from None
         if not token:
@@ -180,7 +156,15 @@ def _token(user: _Section, files: list[Path]) -> str:
     return token
 
 
+def _pem(file: str | None) -> bytes:
+    content = Path(file).read_bytes() if file else b""
+    if file and not content:  # an empty CA would stand for the system's
+        raise BadKubeconfig(f"{file} is empty")
+    return content
+
+
 def _tls_context(authority: bytes, chain: bytes, key: bytes, *, verify: bool) -> ssl.SSLContext:
+    """A context without the strict checks of Python 3.13, which older clusters' CAs fail."""
     context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=verify)
     # urllib3 then matches the name itself. Version 1 gives OpenSSL none for an IP address.
     context.check_hostname = False
@@ -191,3 +175,17 @@ def _tls_context(authority: bytes, chain: bytes, key: bytes, *, verify: bool) ->
     if chain:
         load_identity(context, chain.decode(), (key or chain).decode())
     return context
+
+
+def _hide_secrets(record: logging.LogRecord) -> bool:
+    """A filter for the root logger, where the library reports a plugin's malformed entry."""
+    if record.module == "kube_config":
+        record.msg = without_secrets(record.msg)
+    return True
+
+
+def _hide_secrets(record: logging.LogRecord) -> bool:
+    """A filter for the root logger, where the library reports a plugin's malformed entry."""
+    if record.module == "kube_config":
+        record.msg = without_secrets(record.msg)
+    return True

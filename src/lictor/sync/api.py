@@ -11,7 +11,7 @@ import msgspec
 
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.decoding import compiled
-from lictor.runtime.kubeconfig import BadKubeconfig, Connection, Kubeconfig
+from lictor.runtime.kubeconfig import BadKubeconfig, Connection, Kubeconfig, without_secrets
 
 from .errors import KubernetesError, SyncError
 from .external_names import Write
@@ -212,7 +212,7 @@ class Kubernetes:
             raise KubernetesError(error.status or 0, message) from error
         except self._failures as error:
             cause = getattr(error, "reason", None) or error
-            raise KubernetesError(0, f"{self.host}: {cause}") from error
+            raise KubernetesError(0, f"{self.host}: {without_secrets(cause)}") from None
         except ValueError as error:  # its text may quote the header with a plugin's token
             raise KubernetesError(0, f"the request is invalid ({type(error).__name__})") from None
 
