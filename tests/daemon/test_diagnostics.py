@@ -1,6 +1,7 @@
 """Process diagnostics and host information."""
 
 import asyncio
+import os
 import time
 
 import pytest
@@ -11,54 +12,23 @@ from lictor.runtime.system import SystemClock
 
 pytestmark = pytest.mark.acceptance
 
-MEMINFO = """\
-MemTotal:       1000 kB
-MemFree:         300 kB
-MemAvailable:    600 kB
-Buffers:          50 kB
-Cached:          100 kB
-SReclaimable:     50 kB
-HugePages_Total:    7
-Hugepagesize:   2048 kB
-"""
-CPUINFO = """\
-processor\t: 0
-vendor_id\t: GenuineIntel
-cpu family\t: 6
-stepping\t: 3
-cpu MHz\t\t: 2400.5
-cache size\t: 512 KB
-flags\t\t: fpu vme
-microcode\t: 0x1
-
-processor\t: 1
-vendor_id\t: GenuineIntel
-
-"""
-
-
-def test_memory_is_in_bytes():
-    facts = host_info.memory(MEMINFO)
-    assert list(facts)[:4] == ["total", "available", "used", "usedPercent"]
-    assert facts["total"] == 1000 * 1024
-    assert facts["used"] == (1000 - 300 - 50 - 150) * 1024
-    assert facts["usedPercent"] == 50.0
-    assert (facts["hugepagestotal"], facts["hugepagesize"]) == (7, 2048 * 1024)
-    assert facts["wired"] == 0
-
-
-def test_host_info_has_one_row_per_cpu():
-    first, second = host_info.processors(CPUINFO)
-    assert (first["cpu"], first["mhz"], first["cacheSize"]) == (0, 2400.5, 512)
-    assert first["flags"] == ["fpu", "vme"]
-    assert (second["cpu"], second["stepping"]) == (1, 0)
-
 
 def test_host_info_has_every_section():
     facts = host_info.host_facts(1_700_000_000.0)
     assert list(facts) == ["Memory", "CPU", "Host", "Disk", "CollectionTime", "Errors"]
     assert facts["CollectionTime"] == 1_700_000_000_000_000_000
+    assert facts["Errors"] is None
     assert facts["Disk"]["total"] > 0
+    assert facts["Memory"]["total"] == os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    assert len(facts["CPU"]) == os.cpu_count()
+    assert facts["Host"]["hostname"] == os.uname().nodename
+
+
+def test_a_section_that_cannot_be_collected_is_null_with_its_reason(monkeypatch):
+    monkeypatch.setattr(host_info, "ROOT", "/nonexistent")
+    facts = host_info.host_facts(SystemClock().wall())
+    assert (facts["Disk"], len(facts["Errors"])) == (None, 1)
+    assert facts["Host"]["uptime"] >= 0
 
 
 @pytest.fixture

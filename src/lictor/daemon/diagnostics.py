@@ -19,7 +19,6 @@ from lictor.process.log_output import LOGS
 from lictor.runtime.interfaces import Clock
 
 from .heap_profile import heap_profile
-from .host_info import host_facts
 
 SAMPLE_INTERVAL: Final = 0.01
 """Seconds between stack samples."""
@@ -42,6 +41,8 @@ class Diagnostics:
 
     def host_facts(self) -> Mapping[str, Any]:
         """Information about the host."""
+        from .host_info import host_facts  # psutil costs 1 MB, and few agents get this request
+
         return host_facts(self._clock.wall())
 
     def runtime_facts(self) -> Mapping[str, float]:

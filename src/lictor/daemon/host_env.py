@@ -69,12 +69,9 @@ def interface_addresses() -> list[InterfaceAddress]:
 
 
 def _portable_addresses() -> list[InterfaceAddress]:
-    """The same from psutil, which does not know the default route; else those of the host name."""
-    try:
-        import psutil
-    except ModuleNotFoundError:  # it is not installed on Linux
-        own = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_DGRAM)
-        return [InterfaceAddress("", str(address[0])) for *_, address in own]
+    """The addresses according to psutil, which does not know the default route."""
+    import psutil
+
     states = psutil.net_if_stats()
     found = []
     for name, rows in psutil.net_if_addrs().items():
