@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import pwd
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from .options import DataPlane
+if TYPE_CHECKING:
+    from .options import DataPlane
 
 PROXY_USER: Final = "lictor-proxy"
 """The user of the units that run a proxy."""

@@ -41,8 +41,5 @@ def _sockets(ports: Iterable[int], states: frozenset[str]) -> Iterator[tuple[str
                 if port in wanted and state in states:
                     words = struct.iter_unpack("!I", bytes.fromhex(host))
                     packed = b"".join(struct.pack("=I", *word) for word in words)
-                    yield (
-                        socket.inet_ntop(family, packed).removeprefix("::ffff:"),
-                        wanted[port],
-                        rest,
-                    )
+                    address = socket.inet_ntop(family, packed).removeprefix("::ffff:")
+                    yield address, wanted[port], rest
