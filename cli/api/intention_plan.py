@@ -209,7 +209,9 @@ def warning_of_denials(
             name = found.decode(Intention).destination_name
         if kind == KIND and name:
             before[name] = None
-            before[name] = agent.get(f"/v1/config/{KIND}/{name}", timeout=READ_TIMEOUT).value()
+            before[name] = agent.get(
+                f"/v1/config/{KIND}/{name}", {"durations": "text"}, timeout=READ_TIMEOUT
+            ).value()
     except AgentError as error:
         if not (isinstance(error, Refused) and error.status == HTTPStatus.NOT_FOUND):
             failure = error

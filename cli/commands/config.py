@@ -207,7 +207,7 @@ def list_(agent: HTTPClient, kind: str, filter: str, format: str) -> None:
     if not kind:
         raise Failure("Error: -kind is required, such as -kind=service-defaults")
     with error_prefix(f"Error listing the {kind} entries"):
-        answer = agent.get(f"/v1/config/{kind}", {"filter": filter or None})
+        answer = agent.get(f"/v1/config/{kind}", {"filter": filter or None, "durations": "text"})
         entries = answer.decode(list[Named])
     if as_json:
         echo_data(to_json(answer.value()))

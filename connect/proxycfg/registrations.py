@@ -93,7 +93,8 @@ class Registrations:
     async def _is_gone(self, proxy_id: str) -> bool:
         """Whether a sidecar that the list lacks is deregistered, or no longer selected (R1)."""
         try:
-            await self._agent.request("GET", f"/v1/agent/service/{proxy_id}", {}, timeout=GRACE)
+            path = f"/v1/agent/service/{proxy_id}"
+            await self._agent.request("GET", path, {"as-registered": ""}, timeout=GRACE)
         except AgentFailure as failure:
             return isinstance(failure, AgentRefusal) and failure.status == NOT_FOUND
         return True

@@ -5,15 +5,12 @@ Legacy rules match by prefix: ``key`` meant what ``key_prefix`` means now.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from lictor.registry.errors import Refused
 from lictor.registry.hcl import Blocks, MalformedHCL, formatted, parse_json
-from lictor.registry.hcl.scanner import Scanner
-from lictor.registry.limits import input_limits
 
 from .policy import NAMED_RESOURCES
 
@@ -30,23 +27,6 @@ def translated(text: str) -> str:
         return formatted(text, rename=_renamed)
     except MalformedHCL as error:
         raise Refused(f"Rules: {error}") from error
-
-
-def check_legacy_size(text: str) -> None:
-    """Refuse new legacy rules that would take too long to translate.
-
-    Raises:
-        TooLarge: they exceed a limit.
-    """
-    limit = input_limits.LEGACY_RULE_TOKENS
-    input_limits.RULES.check(len(text))
-    limit.check(text.count("\n"))
-    Scanner(text, limit).everything()
-    if text.lstrip().startswith("{"):
-        with suppress(MalformedHCL):  # which the translation reports
-            for name, value in parse_json(text).items():  # a name is repeated for each label
-                labels = sum(map(len, value)) if _is_blocks(value) else 0
-                input_limits.RULES.check(len(name) * labels)
 
 
 def _renamed(name: str, depth: int) -> str:

@@ -361,7 +361,7 @@ class Agent:
     async def deregister_service(self, service_id: str, *, token: str = "") -> None:
         """``PUT /v1/agent/service/deregister/:id``: also removes its checks and its sidecar.
 
-        An unknown id is no error, as in Consul 1.8 without ACLs; an empty one raises Refused.
+        An unknown id is no error; an empty one raises Refused.
         """
         if not service_id:
             raise Refused("the service ID is empty")
@@ -432,7 +432,8 @@ class Agent:
 
         Raises:
             InvalidRequest: the definition is invalid.
-            Refused: script checks are disabled, or its service is not registered.
+            NotFound: its service is not registered.
+            Refused: script checks are disabled.
             RegistryError: persisting failed; a new check is rolled back.
         """
         caller = readable(token)

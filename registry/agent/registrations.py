@@ -10,7 +10,7 @@ import structlog
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
-from lictor.registry.errors import Refused
+from lictor.registry.errors import NotFound, Refused
 from lictor.registry.model.definitions import CheckDefinition, CheckRules, ServiceDefinition
 from lictor.registry.model.records import CRITICAL, HealthCheck, NodeService
 from lictor.runtime.interfaces import Clock
@@ -213,14 +213,16 @@ class Registrations:
 
         Raises:
             InvalidRequest: the definition is invalid.
-            Refused: script checks are disabled, or its service is not registered.
+            NotFound: the service of a remote check is not registered.
+            Refused: script checks are disabled, or the service of a local check is not registered.
         """
         validate_check(definition)
         service: NodeService | None = None
         if definition.service_id:
             found = self._local.services.get(definition.service_id)
             if found is None:
-                raise Refused(
+                # a check in the agent's files fails a reload, for which a 404 would mislead
+                raise (NotFound if source == "remote" else Refused)(
                     phrases.NO_CHECKED_SERVICE.format(id=definition.service_id),
                     code=ErrorCode.UNKNOWN_SERVICE,
                 )

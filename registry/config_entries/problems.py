@@ -28,6 +28,15 @@ class Misnamed(Refused):
         super().__init__(f'the only {kind} entry is "{only}"; use service-defaults for one service')
 
 
+class WildcardDefaults(Refused):
+    """A ``service-defaults`` entry is named ``*``, and so would apply to no service."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            'service-defaults cannot have the Name "*"; use proxy-defaults for all services'
+        )
+
+
 def refuse(text: str) -> NoReturn:
     """Reject the entry with the error ``text``."""
     raise Refused(text)

@@ -12,7 +12,14 @@ from typing import Any, Final
 import msgspec
 
 from lictor import phrases
-from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry, Mesh, ProxyDefaults
+from lictor.connect.discovery.config_entries import (
+    INTENTIONS,
+    WILDCARD,
+    AnyEntry,
+    Mesh,
+    ProxyDefaults,
+    ServiceDefaults,
+)
 from lictor.connect.discovery.extension_arguments import argument_problems
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
@@ -26,7 +33,7 @@ from .bodies import IntentionsBody
 from .empty_blocks import without_empty_blocks
 from .exposure import exposure_problems
 from .kinds import KINDS
-from .problems import Misnamed
+from .problems import Misnamed, WildcardDefaults
 from .verbatim import with_verbatim
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
@@ -118,6 +125,8 @@ def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
     entry = with_verbatim(_checked(kind, written), written, zeros)
     if isinstance(entry, ProxyDefaults | Mesh) and written.name.lower() not in {"", entry.name}:
         raise Misnamed(kind, entry.name)
+    if isinstance(entry, ServiceDefaults) and entry.name == WILDCARD:
+        raise WildcardDefaults
     if problems := [*argument_problems(entry, restricting=True), *exposure_problems(entry)]:
         raise Refused(problem_list(problems))
     return entry

@@ -84,8 +84,6 @@ PREPARED_QUERY: Final = Limit("Prepared query", 32 * KIB, "bytes")
 RULES: Final = Limit("ACL rules", 512 * KIB, "characters")
 RULE_TOKENS: Final = Limit("ACL rule syntax", 40_000, "tokens")
 """Words, strings, escapes and brackets. A rule of the usual form is one token."""
-LEGACY_RULE_TOKENS: Final = Limit("Legacy ACL rule syntax", 10_000, "tokens or lines")
-"""These are translated before their first use, token by token."""
 RULE_DEPTH: Final = Limit("ACL rule nesting", 100, "levels")
 LINKS: Final = Limit("Policies, roles or service identities", 1024, "items")
 IDENTITIES: Final = Limit("Node identities or templated policies", 256, "items")

@@ -13,10 +13,7 @@ PERMISSION_DENIED: Final = "Permission denied"
 """Begins a denial. Released proxies, UIs, syncs, Python clients and ``apply``; the audit log."""
 
 LACKS_PERMISSION: Final = "lacks permission"
-"""Before ``'key:write' on "name"``, where the audit log finds the object of a denial.
-
-Released agents search for it after "anonymous token", for ``api_compatibility``.
-"""
+"""Before ``'key:write' on "name"``, where the audit log finds the object of a denial."""
 
 ACL_NOT_FOUND: Final = "ACL not found"
 """Released proxies, UIs and doctors."""
@@ -258,9 +255,8 @@ ROUTING_NEEDS_HTTP: Final = (
 
 # -- values that programs compare ------------------------------------------------------------------
 
-ALLOWED_WITHOUT_ACLS: Final = "ACLs disabled, access is allowed by default"
 DECIDED_BY_ACLS: Final = "Default behavior configured by ACLs"
-"""The ``Reason`` of an authorization, before and after Consul changed it. The Go client's tests."""
+"""The ``Reason`` of an authorization. The Go client's tests."""
 
 NO_HEALTH_BY_ID: Final = "ServiceId {id} not found"
 NO_HEALTH_BY_NAME: Final = "ServiceName {name} Not Found"

@@ -86,13 +86,13 @@ def test_only_the_tokens_of_pods_that_are_gone_are_deleted(agent, monkeypatch):
         {"uid": "stops", "deletionTimestamp": "1970-01-01T00:01:00Z"},
         {"uid": "on-failed-node", "deletionTimestamp": "1970-01-01T00:00:30Z"},
     ]
-    uids = "runs", "stops", "on-failed-node", "gone"
+    uids = "runs", "stops", "logged-out", "on-failed-node", "gone"
     metas = {it: f': {{"pod-uid":"{it}"}}' for it in uids} | {"a": "", "b": ": {}", "c": ": 1"}
     agent.answers["GET /v1/acl/tokens"] = msgspec.json.encode(
         [{"AccessorID": key, "Description": phrases.LOGIN_TOKEN + it} for key, it in metas.items()]
     )
     deleted = []
-    for key in metas:
+    for key in metas.keys() - {"logged-out"}:  # which gets a 404
         agent.answers[f"DELETE /v1/acl/token/{key}"] = lambda key=key: deleted.append(key) or True
     with closing(HTTPClient(ConnectionSettings(address=agent.address))) as client:
         pod_tokens.delete_orphaned_tokens(client, lambda: pods)

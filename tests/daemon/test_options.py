@@ -25,19 +25,13 @@ def test_dns_options_carry_wan_address_translation():
 @pytest.mark.parametrize(
     ("fields", "shown"),
     [
-        ({}, False),
+        ({}, True),
         ({"prometheus_retention_time": 60.0}, True),
         ({"statsd_address": "127.0.0.1:8125"}, True),
         ({"prometheus_retention_time": 60.0, "disable_hostname": True}, False),
     ],
 )
-def test_gauges_sent_to_sinks_include_the_host_name(fields, shown):
+def test_gauges_include_the_host_name_unless_that_is_disabled(fields, shown):
     host = f"{platform.node()}." if shown else ""
     config = AgentConfig(telemetry=Telemetry(**fields))
     assert names(config).gauge("raft.applied_index") == f"consul.{host}raft.applied_index"
-
-
-@pytest.mark.parametrize("disabled", [False, True])
-def test_with_the_answers_of_1_22_gauges_include_the_host_name_without_a_sink(disabled):
-    config = AgentConfig(api_compatibility="1.22", telemetry=Telemetry(disable_hostname=disabled))
-    assert (platform.node() in names(config).gauge("runtime.x")) != disabled

@@ -70,6 +70,8 @@ _BODIES = {
 
 _TITLES = {
     "chain.Node": "Chain node",
+    "partitioned_chain.PartitionedChain": "Chain",
+    "partitioned_chain.PartitionedTarget": "Target",
     "records.CheckDefinition": "External check",
     "records.CheckServiceNode": "Instance with health",
     "records.NodeService": "Instance",
@@ -89,7 +91,6 @@ _TITLES = {
     "acl.ACLPolicy": "Stored policy",
     "acl.ACLRole": "Stored role",
     "txn.NodeBody": "Node of an operation",
-    "bodies.OldTokenBody": "Legacy token",
     "bodies.AuthMethodBody": "Auth method",
     "general.AutopilotBody": "Autopilot configuration",
     "txn.StepBody": "Operation",

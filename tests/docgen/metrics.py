@@ -42,8 +42,8 @@ Every format has them, together with the `runtime.*` gauges; Prometheus also get
 Linux. [Consul's metrics](consul-features.md#metrics) says which are missing or differ in meaning.
 
 - Names begin with `telemetry.metrics_prefix`. In a gauge's name the host name follows, unless
-  `telemetry.disable_hostname` is set, or `api_compatibility` is not `1.22` and neither Prometheus
-  nor a sink is enabled. `prefix_filter` matches this whole name. Prometheus gets it with `_` for
+  `telemetry.disable_hostname` is set. `prefix_filter` matches this whole name.
+  Prometheus gets it with `_` for
   `.` and `-`, and without `_total`.
 - Timers are in milliseconds. Prometheus gets summaries, JSON has them in `Samples`, and a sink gets
   up to 100 values of each every ten seconds, with a sample rate.
@@ -139,7 +139,7 @@ NOT_METRICS = {
 
 def is_metric_name(node):
     text = str(node.value) if isinstance(node, ast.Constant) else ""
-    return text.startswith("lictor_") and text not in NOT_METRICS
+    return text.startswith("lictor_") and text not in {"lictor_", *NOT_METRICS}
 
 
 def _from_call(call, module):

@@ -33,6 +33,8 @@ class Agent:
         if path.endswith("/match"):
             return {query["name"]: self.intentions}
         names = self.calls.get(path.rpartition("/")[2], "")
+        if names is None:
+            raise PermissionDenied(403, "Permission denied", {})
         proxy = {"Upstreams": [{"DestinationName": each} for each in names]}
         return [{"Checks": [{"Status": "critical"}], "Service": {"Proxy": proxy}}]
 
@@ -51,6 +53,7 @@ def calling_b(*served_by):
         ({"b": "a"}, False, False),
         ({"b": "c", "c": "da"}, False, False),
         ({"b": "c", "c": "b"}, False, True),
+        ({"b": "cd", "c": None, "d": "a"}, False, False),  # the token may not read c
         ({"b": "a"}, True, True),
     ],
 )

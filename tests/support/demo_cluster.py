@@ -18,9 +18,6 @@ from support.processes import free_port
 
 from .polling import wait_for
 
-AS_INIT = '-hcl=api_compatibility = "1.22"'
-"""The argument for the answers that the agents of ``lictor init`` give."""
-
 
 @dataclass
 class Demo:

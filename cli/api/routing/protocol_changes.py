@@ -31,7 +31,9 @@ def protocol_warnings(agent: HTTPClient, draft: Draft) -> list[str]:
             documents: Draft = {
                 (kind, each["Name"].lower()): each
                 for kind in ((OWN, SHARED) if affected else ())
-                for each in agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
+                for each in agent.get(f"/v1/config/{kind}", {"durations": "text"}).decode(
+                    list[dict[str, Any]]
+                )
             } | changed
         except NotFound:
             return []  # Consul has no traffic figures

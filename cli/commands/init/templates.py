@@ -75,9 +75,6 @@ acl {{
   default_policy = "deny"
 {replication}}}
 
-# The HTTP API answers as today's Consul does.
-api_compatibility = "1.22"
-
 connect {{ enabled = true }}
 ui_config {{ enabled = true }}
 telemetry {{

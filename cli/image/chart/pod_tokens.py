@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from time import time  # noqa: TID251 - a command has no Runtime
 from typing import Any, Final
 
+from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.sync.pods.names import AUTH_METHOD, LABEL, UID_META
 
@@ -38,7 +40,8 @@ def delete_orphaned_tokens(cluster: HTTPClient, list_pods: Callable[[], list[Any
     alive = {it["uid"] for it in list_pods() if not _is_overdue(it.get("deletionTimestamp"))}
     for token in tokens:
         if (uid := _pod_of(token["Description"])) and uid not in alive:
-            cluster.delete(f"/v1/acl/token/{token['AccessorID']}")
+            with suppress(NotFound):  # the pod has logged out since the list
+                cluster.delete(f"/v1/acl/token/{token['AccessorID']}")
 
 
 def _is_overdue(deletion: str | None) -> bool:

@@ -8,10 +8,10 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat import durations
 from lictor.registry.compat.json_decode import LockDelay, Uint
+from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import NotFound, Refused
 from lictor.registry.filter import SESSION_FIELDS
-from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
-from lictor.registry.http.routing.errors import StatusError, checked_uuid
+from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import IDResponse, Propose, Reply
 from lictor.registry.http.routing.pagination import Listing
@@ -36,6 +36,9 @@ TTL_MAX: Final = 86_400.0
 """Seconds."""
 
 DEFAULT_LOCK_DELAY: Final = LockDelay(15 * durations.NANOSECONDS)
+
+NO_SESSION: Final = "00000000-0000-0000-0000-000000000000"
+"""No session has this ID, because session IDs are UUIDs of version 4."""
 
 route = RouteTable("session", forward="all", audit=AUDIT_DENIED, quirks=RPC_WITH_INDEX)
 
@@ -153,7 +156,7 @@ async def renew_session(request: Request) -> Reply[list[Session]]:
     try:
         return Reply.of([await request.server.renew_session(_session_id(request))])
     except NotFound as error:
-        message = str(error).removeprefix(RPC_ERROR_PREFIX)
+        message = phrases.NO_SESSION_TO_RENEW.format(id=request.rest)
         raise StatusError(404, message, code=ErrorCode.INVALID_SESSION) from error
 
 
@@ -196,8 +199,7 @@ def list_sessions(request: Request) -> ListSessions:
 
 
 def _session_id(request: Request) -> str:
-    """The validated session ID in the path."""
+    """The session ID in the path. A malformed one counts as unknown."""
     session = request.required("the path must end in a session ID")
     check_datacenter(request.query, request.config.datacenter)
-    request.defer_token_check()
-    return checked_uuid(session, "session")
+    return NO_SESSION if uuid_problem(session) else session.lower()

@@ -14,7 +14,6 @@ from msgspec import Struct
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Access
-from lictor.registry.acl.permissions import require
 from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
 from lictor.registry.model.questions.acl import ReadRights
@@ -27,18 +26,6 @@ T = TypeVar("T")
 
 ACL_PERMISSIONS: Final[dict[str, Access]] = {"acl:read": "read", "acl:write": "write"}
 """Permissions without a resource name, for which the route alone determines the ACL check."""
-
-
-async def require_acl_at_servers(request: Request, access: Access) -> None:
-    """Require ``acl:<access>`` now, in this datacenter: before a lookup by secret.
-
-    Permissions are read in the default consistency mode, so ``down_policy`` and the recovery token
-    grant none.
-
-    Raises:
-        PermissionDenied: the token lacks the permission.
-    """
-    require((await request.server.read(ReadRights())).value.authorizer, "acl", "", access)
 
 
 async def here_or_in_primary(request: Request, read: Callable[[Reader], Awaitable[T]]) -> T:

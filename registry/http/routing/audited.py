@@ -20,7 +20,7 @@ from .request import Request
 _NAMING_FIELDS: Final = (
     "name", "service", "service_name", "service_id", "destination_name", "auth_method",
 )  # fmt: skip
-"""Of request bodies. ``id`` is not among them: that of a legacy token is its secret."""
+"""Of request bodies. ``id`` is not among them, because it may be a secret."""
 _NAMING_PARAMETERS: Final = ("destination", "address", "id")
 _LACKED: Final = re.compile(phrases.LACKS_PERMISSION.encode() + rb""" '\w+:\w+' on "([^"\\]+)\"""")
 

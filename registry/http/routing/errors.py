@@ -13,6 +13,7 @@ from lictor.registry.errors import (
     InvalidConfig,
     InvalidRequest,
     NoLeader,
+    NotBootstrapped,
     NotFound,
     Overloaded,
     PermissionDenied,
@@ -74,6 +75,15 @@ def checked_uuid(text: str, what: str) -> str:
     if problem := uuid_problem(text):
         raise Refused(f"malformed {what} ID: {problem}", code=ErrorCode.INVALID_ID)
     return text.lower()
+
+
+def with_acl_hint(error: RegistryError) -> RegistryError:
+    """``error`` with the explanation that HTTP clients get, but logs and other agents do not."""
+    if isinstance(error, NotBootstrapped):
+        return error.reworded(f"{phrases.BOOTSTRAP_FIRST}: {error}")
+    if isinstance(error, PermissionDenied) and error.code is ErrorCode.TOKEN_REQUIRED:
+        return error.reworded(f"{error}{phrases.ANONYMOUS_HINT}")
+    return error
 
 
 def status_of(error: RegistryError) -> int:

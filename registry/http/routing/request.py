@@ -11,6 +11,7 @@ import msgspec
 from prometheus_client.registry import CollectorRegistry
 from typing_extensions import override
 
+from lictor import phrases
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require
 from lictor.registry.agent.audit_reporter import AuditReporter
@@ -20,7 +21,7 @@ from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_decode import decode
 from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.url import BadNumber, Query, parse_bool, parse_uint
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import Refused, RegistryError, TooLarge
 from lictor.registry.limits.input_limits import KIB
 from lictor.registry.limits.workers import Workers
 from lictor.registry.model.commands.base import Command, Origin
@@ -309,6 +310,13 @@ class Request(msgspec.Struct, eq=False):
     def defer_token_check(self) -> None:
         """From here on, report validation errors only to a caller whose token exists."""
         self.deferred_check = lambda _: None
+
+    def limit_body(self, limit: int) -> None:
+        """Raise ``TooLarge`` if the body has more than ``limit`` bytes."""
+        if (size := len(self.body)) > limit:
+            raise TooLarge(
+                f"the body {phrases.TOO_LARGE}: it has {size} bytes, and the limit is {limit}"
+            )
 
     def decode(
         self,

@@ -246,13 +246,8 @@ class Match(msgspec.Struct, frozen=True):
 class Router:
     """Finds the endpoint of a cleaned, decoded path."""
 
-    def __init__(
-        self, tables: Iterable[RouteTable], adapt: Callable[[Route], Route | None] | None = None
-    ) -> None:
-        """``adapt`` replaces each route, or drops it."""
+    def __init__(self, tables: Iterable[RouteTable]) -> None:
         self.rows = [row for table in tables for row in table.rows]
-        if adapt is not None:
-            self.rows = [row for row in map(adapt, self.rows) if row is not None]
         self._exact: dict[str, Endpoint] = {}
         self._subtrees: dict[str, Endpoint] = {}
         self._suffixed: dict[str, dict[str, Endpoint]] = {}

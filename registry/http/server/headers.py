@@ -28,7 +28,7 @@ MAX_REMEMBERED: Final = 1024
 READ_OPTIONS: Final = ("Cache-Control", "X-Consul-Namespace", "X-Consul-Partition")
 """The headers that are validated before a handler runs."""
 
-VARY: Final = (*READ_OPTIONS, "Accept-Encoding", "User-Agent")
+VARY: Final = (*READ_OPTIONS, "Accept-Encoding")
 """The headers that can affect a cacheable read, besides those that carry the token."""
 
 _CHUNKED: Final = re.compile(rb"transfer-encoding:[ \t]*+chunked", re.IGNORECASE)

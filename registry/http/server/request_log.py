@@ -21,7 +21,7 @@ MAX_URL: Final = 2048
 
 _CREDENTIALS: Final = re.compile(r"\A([^/?]*://)[^/?]*@")
 _SECRET_PATH: Final = re.compile(r"/v1/+acl/+(?:info|clone|destroy)(?:/|\Z)", re.IGNORECASE)
-"""The legacy routes, whose token IDs are secret IDs. As in Consul, session IDs are shown."""
+"""Old clients put a secret ID in these paths. As in Consul, session IDs are shown."""
 _PARAMETER: Final = re.compile(r"(?<=[?&;#])([^?&;#=]*)=([^&;]+)")
 _APPENDED: Final = re.compile(r"(?<=token=).+", re.IGNORECASE)
 _SECRET_NAME: Final = re.compile(r"token|secret|password", re.IGNORECASE)

@@ -14,7 +14,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Gone, Refused, RegistryError, Unavailable
 from lictor.registry.http.routing import audited, datacenter
-from lictor.registry.http.routing.errors import StatusError, status_of
+from lictor.registry.http.routing.errors import StatusError, status_of, with_acl_hint
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.response import Wire, index_headers
@@ -157,6 +157,7 @@ class Responder:
         """The error response. An unexpected error is logged, and is a 500 without details."""
         if isinstance(error, RegistryError):
             _drop_frames(error)
+            error = with_acl_hint(error)
             if request.route.reword is not None:
                 error = request.route.reword(error)
             if not self._config.server:

@@ -20,7 +20,6 @@ from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.last_known import LastKnown
 from lictor.registry.backend.interface import Backend
 from lictor.registry.client.servers_default import ServersDefault
-from lictor.registry.http.api.compatibility import adapted
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import DNSExplainer, HTTPConfig, ProcessAccess
@@ -85,7 +84,7 @@ class HTTPServer:
             budget=runtime.caches,
             max_entries=MAX_ENTRIES if config.answer_lane else 0,
         )
-        self.router = Router(groups, adapted)
+        self.router = Router(groups)
         local = config.max_connections_per_local_client
         self.connection_limiter = ConnectionLimiter(
             runtime.clock,

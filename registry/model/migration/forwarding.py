@@ -62,6 +62,7 @@ FORWARDED: Final[dict[tuple[str, str], Forwarding]] = {
     ("PUT", "/v1/acl/binding-rule"): _ACL,
     ("PUT", "/v1/acl/binding-rule/{id}"): _ACL,
     ("DELETE", "/v1/acl/binding-rule/{id}"): _ACL,
+    # Only an agent of 0.6.0 has these four routes, and forwards them during a rolling upgrade.
     ("PUT", "/v1/acl/create"): _ACL,
     ("PUT", "/v1/acl/update"): _ACL,
     ("PUT", "/v1/acl/clone/{id}"): _ACL,

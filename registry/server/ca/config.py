@@ -31,7 +31,6 @@ DEFAULTS: Final[dict[str, Any]] = {
     "IntermediateCertTTL": "8760h",
     "LeafCertTTL": "72h",
     "RootCertTTL": "87600h",
-    "RotationPeriod": "2160h",
 }
 """The configuration of a new cluster."""
 

@@ -94,7 +94,10 @@ class Upstreams:
         return False
 
     async def _awaited_by(self, name: str, datacenter: str) -> set[str]:
-        rows = await self._agent.get(f"/v1/health/connect/{name}", {"dc": datacenter or None})
+        try:
+            rows = await self._agent.get(f"/v1/health/connect/{name}", {"dc": datacenter or None})
+        except PermissionDenied:  # the search goes on through the services that the token may read
+            return set()
         if any(all(it["Status"] != "critical" for it in row["Checks"]) for row in rows):
             return set()
         proxies = (row["Service"].get("Proxy") or {} for row in rows)

@@ -68,7 +68,6 @@ def test_a_folder_is_a_secured_configuration_wherever_it_is(cluster, tmp_path, m
     assert (rpc.verify_incoming, rpc.verify_outgoing, rpc.verify_server_hostname) == (True,) * 3
     assert (config.acl.enabled, config.acl.default_policy) == (True, "deny")
     assert all([config.encrypt, config.connect.enabled, config.ui_config.enabled])
-    assert config.api_compatibility == "1.22"
     plain = (*config.listeners.http, *config.listeners.dns, *config.listeners.grpc)
     assert {each.host for each in plain} == {"127.0.0.1"}
     assert {each.host for each in config.listeners.https} == {"127.0.0.1", config.bind_addr}

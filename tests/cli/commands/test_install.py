@@ -91,7 +91,7 @@ def installed(**credentials):
 def test_the_first_server_is_secured_and_keeps_no_bootstrap_setting():
     config = preview(NEW, BARE, choose_source(NEW, BARE)).config
     assert (config.node_name, config.bind_addr, config.server) == ("s1", "10.0.0.1", True)
-    assert (config.acl.default_policy, config.api_compatibility) == ("deny", "1.22")
+    assert config.acl.default_policy == "deny"
     assert config.snapshot_agent.local_storage.path == str(layout.SNAPSHOTS)
     assert (config.bootstrap, config.bootstrap_expect) == (False, 0)
     assert config.enroll_file

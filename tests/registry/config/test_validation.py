@@ -196,3 +196,14 @@ def test_invalid_base64_is_detected(text, at):
 
 def test_leaving_ui_files_to_the_operator_serves_them():
     assert config('ui_dir = "/x"').ui_config.enabled
+
+
+def test_a_file_may_name_the_only_api():
+    assert config('api_compatibility = "1.22"') == config("")
+
+
+@pytest.mark.parametrize("version", ["1.8", "1.15", ""])
+def test_another_api_is_refused_with_the_upgrade_step(version):
+    assert refusal(f'api_compatibility = "{version}"') == Mentions(
+        'api_compatibility ... "1.22" ... 0.6.0'
+    )

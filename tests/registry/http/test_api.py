@@ -585,7 +585,7 @@ async def test_metrics_shared_with_consul_have_its_names_and_the_prefix(runtime)
 ROWS = Router(GROUPS).rows
 
 ASKS_BY_POST = {
-    "/v1/discovery-chain/{service}", "/v1/acl/rules/translate", "/v1/internal/acl/authorize",
+    "/v1/discovery-chain/{service}", "/v1/internal/acl/authorize",
     "/v1/acl/templated-policy/preview/{name}",
 }  # fmt: skip
 """What is read with a body."""

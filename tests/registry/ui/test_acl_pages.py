@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from playwright.sync_api import expect
 from support.browser import HOSTILE, new_tab
-from support.demo_cluster import AS_INIT, demo_cluster
+from support.demo_cluster import demo_cluster
 from support.polling import wait_for
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
@@ -33,7 +33,7 @@ acl = "read"
 @pytest.fixture(scope="module")
 def demo(context, tmp_path_factory):
     directory = tmp_path_factory.mktemp("demo")
-    with demo_cluster(directory, mesh=False, arguments=[ACL, AS_INIT], token=ROOT) as demo:
+    with demo_cluster(directory, mesh=False, arguments=[ACL], token=ROOT) as demo:
         demo.put("acl/policy", {"Name": "reads", "Description": HOSTILE, "Rules": READS})
         demo.put("acl/role", {"Name": "auditor", "Policies": [{"Name": "reads"}]})
         reader = {"SecretID": READER, "Description": "Reader", "Roles": [{"Name": "auditor"}]}

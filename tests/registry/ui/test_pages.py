@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 from support.browser import HOSTILE, NARROW, new_tab
-from support.demo_cluster import AS_INIT, demo_cluster
+from support.demo_cluster import demo_cluster
 from support.polling import wait_for
 from support.shells import NAMES, words_of
 from support.soak import sample
@@ -59,9 +59,7 @@ KEYS = {
 @pytest.fixture(scope="module")
 def demo(context, tmp_path_factory):
     links = f'-hcl=ui_config {{ dashboard_url_templates {{ service = "{DASHBOARD}" }} }}'
-    with demo_cluster(
-        tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links, AS_INIT]
-    ) as demo:
+    with demo_cluster(tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links]) as demo:
         # A request that fails at the start would mark its service in the list for a minute.
         for name, count in (("web", 1), ("api", 3), ("db", 1)):
             path = f"health/connect/{name}?passing"

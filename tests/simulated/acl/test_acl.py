@@ -7,22 +7,28 @@ import json
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
+from support import consul_snapshots as saved
 from support.polling import eventually
 from support.prepared_queries import query
 from support.simulated_acl import (
     READER,
     RECOVERY,
+    ROOT,
     RULES,
     WRITER,
     accessor,
     form_with_tokens,
     policy,
+    token,
+    with_acls,
     with_tokens,
 )
 from support.simulated_cluster import simulated
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.commands.acl import DeleteToken
+from lictor.registry.model.acl import MANAGEMENT_ID
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.commands.log_entry import decode
@@ -234,29 +240,33 @@ async def test_a_sidecar_needs_its_own_permission(cluster):
     assert await cluster.status(at, "PUT", path, asked, token=WRITER) == 200
 
 
-@with_tokens(1)
-async def test_legacy_tokens_are_enforced(cluster):
-    at = await cluster.leader()
-    await cluster.apply(policy(READER, 'acl = "write"'))
-
-    async def made(**body):
-        path = "/v1/acl/create"
-        answer = await cluster.request(at, "PUT", path, body, token=READER)
-        return json.loads(answer[1])["ID"]
-
-    client = await made(Rules='key "a/" { policy = "write" }')
-    manager = await made(Type="management")
-    for secret, key, status in ((client, "a/x", 200), (client, "b", 403), (manager, "b", 200)):
-        put = await cluster.request(at, "PUT", f"/v1/kv/{key}", b"1", token=secret)
-        assert put[0] == status
-
-
-@with_tokens(1)
-async def test_translating_rules_needs_read_permission(cluster):
-    at, path = await cluster.leader(), "/v1/acl/rules/translate"
-    assert await cluster.status(at, "POST", path, b'key "" {}') == 403
-    await cluster.apply(policy(READER, 'acl = "read"'))
-    assert await cluster.status(at, "POST", path, b'key "" {}', token=READER) == 200
+@pytest.mark.parametrize("origin", ["log", "import"])
+@with_acls(1)
+async def test_legacy_tokens_keep_their_rights_until_they_are_deleted(cluster, origin):
+    legacy = {"client": 'key "a/" { policy = "write" }', "management": ""}
+    if origin == "import":
+        bare = saved.TOKEN | {"AccessorID": "", "Policies": None, "ServiceIdentities": None}
+        records = (
+            saved.record(17, bare | {"SecretID": kind, "Type": kind, "Rules": rules})
+            for kind, rules in legacy.items()
+        )
+        await cluster.call("s0", "PUT", "/v1/snapshot", saved.archive(*records), token=ROOT)
+    else:
+        for secret, kind, links in (
+            (READER, "client", ()),
+            (WRITER, "management", [MANAGEMENT_ID]),
+        ):
+            record = token(secret, *links).token
+            await cluster.apply(
+                SetToken(replace(record, secret_id=kind, type=kind, rules=legacy[kind]))
+            )
+    put = partial(cluster.status, "c", "PUT")
+    assert await put("/v1/kv/a/x", token="client") == 200
+    assert await put("/v1/kv/b", token="client") == 403
+    assert await put("/v1/kv/b", token="management") == 200
+    found = await cluster.get("c", "/v1/acl/token/self", token="client")
+    await cluster.call("c", "DELETE", f"/v1/acl/token/{found['AccessorID']}", token="management")
+    assert await put("/v1/kv/a/x", token="client") == 403
 
 
 UNKNOWN_SECRET = "aaaaaaaa-0000-0000-0000-00000000000f"
@@ -270,15 +280,11 @@ WRONG = [
     ("PUT /v1/query/x", b'{"Name": "db"}', 403),
     ("DELETE /v1/query/x", b"", 500),
     ("PUT /v1/session/create", b'{"TTL": "1s"}', 403),
-    ("PUT /v1/session/destroy/x", b"", 500),
-    ("PUT /v1/session/renew/x", b"", 500),
-    ("GET /v1/session/info/x", b"", 500),
     ("PUT /v1/catalog/register", b"{}", 500),
     ("PUT /v1/config", b'{"Kind": "service-splitter", "Name": "db"}', 500),
     ("PUT /v1/config", b'{"Kind": "service-defaults"}', 403),
     ("GET /v1/config/x", b"", 500),
     ("GET /v1/acl/policy/x", b"", 403),
-    ("PUT /v1/acl/create", b'{"Type": "x"}', 403),
 ]
 
 
@@ -386,5 +392,5 @@ async def test_dns_finds_a_new_service_after_many_missing_names(cluster, where):
 @with_tokens(1)
 async def test_a_lock_without_a_session_is_denied_before_it_is_refused(cluster):
     for verb in ("acquire", "release"):
-        for token, status in ((WRITER, 500), (READER, 403), (READER[:-1] + "e", 403)):
-            assert await cluster.status("c", "PUT", f"/v1/kv/a/x?{verb}=", token=token) == status
+        for secret, status in ((WRITER, 500), (READER, 403), (READER[:-1] + "e", 403)):
+            assert await cluster.status("c", "PUT", f"/v1/kv/a/x?{verb}=", token=secret) == status

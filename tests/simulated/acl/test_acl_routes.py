@@ -31,7 +31,6 @@ from lictor.registry.server.acl import expiry_clock
 
 ROUTES = [row for group in GROUPS for row in group.rows]
 GOSSIP_KEY = "3lg9DxVfKNzI8O+IQ5Ek+Q=="
-LEGACY = "bbbbbbbb-0000-0000-0000-000000000001"
 UNKNOWN = "cccccccc-0000-0000-0000-000000000001"
 NAME = "private"
 """What every object is called."""
@@ -57,7 +56,6 @@ PUBLIC = {
     "GET /v1/lictor/doctor",  # it reads with the caller's token (test_doctor.py)
     # about the caller's own token, or one whose secret the caller has
     "GET /v1/acl/token/self",
-    "GET /v1/acl/info/{id}",
     "GET /v1/lictor/acl/explain",
     "POST /v1/internal/acl/authorize",
     # these take a proof of their own
@@ -99,7 +97,6 @@ BODIES = {
     "/v1/txn": [{"KV": {"Verb": "get", "Key": "@"}}],
     "/v1/query": QUERY,
     "/v1/query/{query}": QUERY,
-    "/v1/acl/update": {"ID": LEGACY},
 }  # fmt: skip
 """``@`` stands for the name of an object."""
 PARAMETERS = (
@@ -120,7 +117,6 @@ async def create_objects(cluster):
     await cluster.call(
         "c", "PUT", "/v1/config", {"Kind": "service-defaults", "Name": NAME}, token=ROOT
     )
-    await cluster.call("c", "PUT", "/v1/acl/create", {"ID": LEGACY, "Name": NAME}, token=ROOT)
 
     await cluster.manage("PUT", "/v1/acl/auth-method", method(NAME))
     proxy = {"DestinationServiceName": NAME, "Mode": "transparent"}  # it gets a virtual address
@@ -150,7 +146,6 @@ async def create_objects(cluster):
         "/v1/acl/role/{": await id_of("/v1/acl/role", {"Name": NAME}),
         "/v1/acl/binding-rule/": await id_of("/v1/acl/binding-rule", BINDING_RULE),
         "/v1/acl/token/": (await cluster.manage("PUT", "/v1/acl/token", {}))["AccessorID"],
-        "/v1/acl/": LEGACY,
     }
 
 
@@ -262,7 +257,7 @@ async def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(
             continue
         status, body = await request(cluster, token, route, ids, exists=True, at="s0")
         is_write = route.acl.endswith(":write") and route.path != "/v1/txn"
-        leaks = any(secret.encode() in body for secret in (ROOT, LEGACY, GOSSIP_KEY))
+        leaks = any(secret.encode() in body for secret in (ROOT, GOSSIP_KEY))
         if leaks or (is_write and not is_denied(route, status, body)):
             wrong.append(f"{route.method} {route.path} answered {status} {body[:100]}")
     assert not wrong, "\n".join(wrong)

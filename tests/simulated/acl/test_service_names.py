@@ -33,7 +33,7 @@ async def test_conditions_match_only_instances_on_readable_nodes(cluster, instan
 
 
 @both_sizes
-@simulated(1, api_compatibility="1.22", **MANAGED)
+@simulated(1, **MANAGED)
 async def test_the_kubernetes_sync_matches_hidden_instances_by_tag_and_owner(cluster, instances):
     await register(cluster, instances)
     other = await cluster.create_token(RULES)
@@ -48,10 +48,10 @@ async def test_the_kubernetes_sync_matches_hidden_instances_by_tag_and_owner(clu
 
 @both_sizes
 @simulated(1, **MANAGED)
-async def test_without_a_condition_no_mode_needs_node_read(cluster, instances):
+async def test_without_a_condition_no_node_read_is_needed(cluster, instances):
     await register(cluster, instances)
     token = await cluster.create_token(RULES)
-    await cluster.start_client(api_compatibility="1.22")
+    await cluster.start_client()
     await eventually(lambda: cluster.writes("c", token=ROOT))
     everything = {"consul": [], "web": ["open", "hidden"]}
     for path in (NAMES, f"{NAMES}&cached", "/v1/catalog/services"):

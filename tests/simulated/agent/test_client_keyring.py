@@ -31,7 +31,7 @@ async def test_a_client_agent_rotates_the_key_of_every_pool(cluster):
     assert await cluster.call("c", "GET", f"{PATH}?local-only=true") == [pools[1]]
 
 
-@with_acls(1, encrypt=OLD, api_compatibility="1.22")
+@with_acls(1, encrypt=OLD)
 async def test_the_callers_token_needs_the_keyring_permission(cluster):
     reader = await cluster.create_token('keyring = "read"')
     for agent in ("c", "s0"):

@@ -25,7 +25,7 @@ FORWARDED = (
     ("GET config/none", b"", "unknown-entry-kind"),
     ("PUT config", {"Kind": "service-defaults", "Name": "a", "None": 1}, "malformed-entry"),
     ("GET catalog/nodes?filter=((", b"", "invalid-filter"),
-    ("GET session/info/short", b"", "invalid-id"),
+    ("GET connect/intentions/short", b"", "invalid-id"),
     (f"PUT kv/a?acquire={NOBODY}", b"", "invalid-session"),
     (f"PUT session/renew/{NOBODY}", b"", "invalid-session"),
     ("PUT session/create", {"Node": "none"}, "unknown-node"),
@@ -132,12 +132,6 @@ async def test_a_denied_transaction_is_audited_when_its_response_is_compressed(c
     ):
         assert (got.status, got.headers["Content-Encoding"]) == (409, "gzip")
     assert "PUT /v1/txn" in await audited_denials(cluster)
-
-
-@with_tokens(1)
-async def test_a_denied_keyring_request_has_the_code_of_a_denial_despite_its_status(cluster):
-    response = await send(cluster, "s0", "GET operator/keyring", token=READER)
-    assert (response.status, response.headers["x-lictor-error"]) == (500, "permission-denied")
 
 
 @simulated(1)

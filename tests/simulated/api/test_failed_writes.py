@@ -52,7 +52,6 @@ async def test_a_refused_write_is_logged_with_its_caller_and_reason(cluster):
 async def test_no_secret_is_logged(cluster):
     check = {"Name": "c", "HTTP": f"http://a:{SECRET}@[", "Header": {"Authorization": SECRET}}
     for path, body, token in (
-        (f"/v1/acl/destroy/{SECRET}", b"", ""),
         (f"/v1/acl/token/{SECRET}", {}, ROOT),
         ("/v1/acl/token", {"SecretID": SECRET + "x"}, ROOT),
         (f"/v1/agent/check/pass/a&token={SECRET}", b"", ""),

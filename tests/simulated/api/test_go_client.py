@@ -125,7 +125,6 @@ async def test_a_token_lives_long_and_is_expanded(user):
     assert found["AgentACLDefaultPolicy"] == "deny"
     never = {"ExpirationTime": "9999-01-01T00:00:00Z"}
     assert "more than the limit" in (await refused(user, "PUT", "/acl/token", never))[1]
-    await user.put("/acl/create", {"Name": "old", "CreateIndex": 0, "ModifyIndex": 0})
 
 
 @as_user()
@@ -175,14 +174,15 @@ async def test_three_durations_of_entries_are_numbers_unless_text_is_asked_for(u
         chain = (await user.get(f"/discovery-chain/web{query}"))["Chain"]
         (policy,) = chain["Nodes"][chain["StartNode"]]["LoadBalancer"]["HashPolicies"]
         assert (policy["CookieConfig"], "Default" in chain) == ({"TTL": ttl}, False)
-    go, cli = {"User-Agent": "Go-http-client/1.1"}, {"User-Agent": "lictor-cli"}
+    programs = ("Go-http-client/1.1", "lictor-cli", "Python/3.13 aiohttp/3.12.15", "")
+    forms = (("", b"2000000000"), ("&durations=text", b'"2s"'))
     async with user.cluster.session("s0", ROOT) as session:
-        for path, released in product(("discovery-chain", "config/service-resolver"), ({}, cli)):
-            for query in ("", "?stale", "?cached"):
-                # often enough for each cache to hold a response for the other client
-                for headers, ttl in ((released, b'"2s"'), (go, b"2000000000")) * 4:
-                    async with session.get(f"/v1/{path}/web{query}", headers=headers) as got:
-                        assert b'"TTL":' + ttl in await got.read(), (path, query)
+        for path, mode, program, (form, ttl) in product(
+            ("discovery-chain", "config/service-resolver"), ("", "stale", "cached"), programs, forms
+        ):
+            target = f"/v1/{path}/web?{mode}{form}"
+            async with session.get(target, headers={"User-Agent": program}) as got:
+                assert b'"TTL":' + ttl in await got.read(), (target, program)
 
 
 @as_user()
@@ -288,7 +288,10 @@ async def test_a_token_learns_what_it_lacks_and_that_a_list_was_cut(user):
     accessor = (await user.get("/acl/token/self", token=GUEST))["AccessorID"]
     assert text.endswith(f"AccessorID '{accessor}' lacks permission 'key:write' on \"db\"")
     text = (await refused(user, "GET", "/agent/self", token=""))[1]
-    assert text == "Permission denied: anonymous token lacks permission 'agent:read' on \"c\""
+    assert text == (
+        "Permission denied: anonymous token lacks permission 'agent:read' on \"c\". "
+        "The anonymous token is used implicitly when a request does not specify a token."
+    )
     denials = {
         await refused(user, "PUT", f"/session/destroy/{id_}", token=GUEST)
         for id_ in (session, GUEST)
@@ -456,8 +459,8 @@ async def test_a_new_address_wakes_a_watcher_of_all_checks(user, checks):
     await user.woken("/health/state/any", user.put("/catalog/register", NODE | {"Address": "::2"}))
 
 
-@as_user(api_compatibility="1.22")
-async def test_the_later_api_refuses_an_intention_in_another_namespace(user):
+@as_user()
+async def test_an_intention_in_another_namespace_is_refused(user):
     path = "/connect/intentions"
     body = {"SourceName": "*", "DestinationName": "b", "Action": "allow"}
     made = await user.ask("POST", path, body | {"SourceNS": "*", "DestinationNS": "default"})
@@ -470,3 +473,69 @@ async def test_the_later_api_refuses_an_intention_in_another_namespace(user):
         response = await user.send(method_, path + rest, body | fields)
         assert (response[0], b"Enterprise" in response[1]) == (400, True)
     assert await user.get(path) == before
+
+
+@as_user()
+async def test_the_names_in_a_discovery_chain_have_the_partition(user):
+    for entry in (
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+        {
+            "Kind": "service-resolver", "Name": "web", "Subsets": {"v1": {}},
+            "Failover": {"v1": {"Datacenters": ["dc2"]}},
+        },
+        {"Kind": "service-splitter", "Name": "web",
+         "Splits": [{"Weight": 100, "ServiceSubset": "v1"}]},
+        {"Kind": "service-router", "Name": "web",
+         "Routes": [{"Destination": {"Mirror": {"Service": "m"}}}]},
+    ):  # fmt: skip
+        await user.put("/config", entry)
+    for verb, body in (("GET", b""), ("POST", {})):
+        chain = (await user.ask(verb, "/discovery-chain/web", body))["Chain"]
+        nodes, targets = chain["Nodes"], chain["Targets"]
+        assert chain["StartNode"] == "router:web.default.default"
+        assert {part["Partition"] for part in (chain, *targets.values())} == {"default"}
+        route = nodes[chain["StartNode"]]["Routes"][0]
+        assert nodes[route["MirrorNode"]]["Name"] == "m.default.default.dc1"
+        resolver = nodes[nodes[route["NextNode"]]["Splits"][0]["NextNode"]]["Resolver"]
+        used = [
+            targets[each]["ID"] for each in (resolver["Target"], *resolver["Failover"]["Targets"])
+        ]
+        assert used == ["v1.web.default.default.dc1", "v1.web.default.default.dc2"]
+    stored = await user.get("/discovery-chain/web?durations=text")
+    assert stored["Chain"]["StartNode"] == "router:web.default"
+
+
+@as_user()
+async def test_an_intention_without_metadata_has_no_meta(user):
+    pair = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
+    made = await user.ask("POST", "/connect/intentions", pair)
+    shown = [
+        *await user.get("/connect/intentions"),
+        *await user.get("/connect/intentions?limit=1"),
+        *await user.get("/connect/intentions?filter=Meta+is+empty"),
+        await user.get(f"/connect/intentions/{made['ID']}"),
+        await user.get("/connect/intentions/exact?source=a&destination=b"),
+        *(await user.get("/connect/intentions/match?by=source&name=a"))["a"],
+    ]
+    assert ["Meta" in intention for intention in shown] == [False] * 6
+
+
+@as_user()
+async def test_only_the_leader_gives_the_last_index_of_a_server(user):
+    for query, is_known in (("", True), ("?stale", False)):
+        (server,) = (await user.get(f"/operator/raft/configuration{query}"))["Servers"]
+        assert (server["LastIndex"] > 0) == is_known
+
+
+@as_user(**{"connect.ca_config": {"RotationPeriod": "1h"}})
+async def test_the_ca_has_a_rotation_period_only_after_a_client_wrote_one(user):
+    authority = await user.get("/connect/ca/configuration")
+    assert "RotationPeriod" not in authority["Config"]
+    authority["Config"] |= {"RotationPeriod": "2160h", "LeafCertTTL": "48h"}
+    await user.put("/connect/ca/configuration", authority)
+    assert (await user.get("/connect/ca/configuration"))["Config"] == authority["Config"]
+
+
+@as_user()
+async def test_the_description_of_the_initial_management_token(user):
+    assert (await user.get("/acl/token/self"))["Description"] == "Initial Management Token"

@@ -135,10 +135,8 @@ async def test_a_malformed_address_gets_a_warning(cluster, command):
         assert address not in await command(cluster, register + address)
 
 
-@pytest.mark.parametrize("version", ["1.8", "1.22"])
-@simulated()
-async def test_ambiguous_writes_are_refused_in_every_mode(cluster, version):
-    await cluster.form(1, api_compatibility=version, **MANAGED)
+@simulated(1, **MANAGED)
+async def test_ambiguous_writes_are_refused(cluster):
     send = partial(cluster.status, "s0", token=ROOT)
     for rules in (
         'key "a" { policy = "deny" policy = "write" }',
@@ -150,7 +148,6 @@ async def test_ambiguous_writes_are_refused_in_every_mode(cluster, version):
         '{"acl": "deny", "ACL": "write"}',
     ):
         assert await send("PUT", "/v1/acl/policy", {"Name": "a", "Rules": rules}) == 500, rules
-        assert await send("PUT", "/v1/acl/create", {"Rules": rules}) in {404, 500}
     rules = 'key "a" { policy = "deny" } key "a" { policy = "write" } key "A" { policy = "read" }'
     assert await send("PUT", "/v1/acl/policy", {"Name": "a", "Rules": rules}) == 200
 

@@ -30,12 +30,8 @@ ALONE = {
 }  # fmt: skip
 """Lists of one item, with one server."""
 
-REORDERED = {"/v1/acl/list"}
-"""Lists that are here in another order than their parts."""
-
 OF_ONE = {
     "/v1/coordinate/node/{node}", "/v1/session/info/{session}", "/v1/query/{query}",
-    "/v1/acl/info/{id}",
 }  # fmt: skip
 """What Consul answers as a list, though it is one thing."""
 
@@ -122,7 +118,6 @@ async def fill(user):
             "FirstSeen": 2**40, "LastSeen": 2**40,
         }])  # fmt: skip
         await user.put("/acl/role", {"Name": name, "ServiceIdentities": [{"ServiceName": "web"}]})
-        await user.put("/acl/create", {"Name": name, "Type": "client"})
         await user.put("/acl/auth-method", method(f"m-{name.lower()}"))
         await user.put("/acl/binding-rule", {
             "AuthMethod": f"m-{name.lower()}", "BindType": "service", "BindName": "web",
@@ -166,8 +161,6 @@ async def pages(get, path, listing):
     whole = items(listing, (await get(filled(path)))[2])
     assert len(whole) >= (1 if path in ALONE else 2), path
     parts = [items(listing, body) for body in await walk(get, filled(path))]
-    if path in REORDERED:
-        parts.sort(key=lambda part: whole.index(part[0]))
     assert parts == [[item] for item in whole], path
     assert (await get(filled(path), limit="x"))[0] == 400, path
 

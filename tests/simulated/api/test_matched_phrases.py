@@ -62,7 +62,7 @@ async def test_an_error_can_quote_a_value_that_is_not_text(user):
         assert (status, text[:1]) == (expected, b"?"), text
 
 
-@as_user(api_compatibility="1.22")
+@as_user()
 async def test_deregistering_an_unknown_service_has_the_phrase_of_the_newer_api(user):
     status, text = await user.send("PUT", "/agent/service/deregister/a", at="s0")
     assert status == 404

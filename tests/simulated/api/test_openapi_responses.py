@@ -9,7 +9,7 @@ from formats.population import CONFIG_ENTRIES
 from support.api_writes import KEY, NO_CONSUL, REQUESTS, login_bodies
 from support.cases.single_records import Subject
 from support.host_records import adoption_body
-from support.schema.schema_state import ACCESSOR, LOCAL, OLD_TOKEN, SHARED
+from support.schema.schema_state import ACCESSOR, LOCAL, SHARED
 from support.simulated_acl import ROOT
 from support.simulated_cluster import simulated
 
@@ -92,14 +92,11 @@ READS = [
     ("GET /v1/lictor/stream", "?kv=app", None),
     ("GET /v1/acl/token/{accessor}", ACCESSOR, None),
     ("GET /v1/acl/token/{accessor}", f"{ACCESSOR}?expanded", None),
-    ("GET /v1/acl/info/{id}", OLD_TOKEN, None),
-    ("GET /v1/acl/rules/translate/{accessor}", "$legacy", None),
     ("GET /v1/acl/policy/name/{name}", "reader", None),
     ("GET /v1/acl/role/name/{name}", "readers", None),
     ("GET /v1/acl/auth-method/{name}", "signed", None),
     ("GET /v1/acl/templated-policy/name/{name}", "builtin/node", None),
     ("POST /v1/acl/templated-policy/preview/{name}", "builtin/node", {"Name": "n"}),
-    ("POST /v1/acl/rules/translate", "", b'key "" { policy = "read" }'),
     ("POST /v1/agent/connect/authorize", "",
      {"Target": "db", "ClientCertURI": "spiffe://a.consul/ns/default/dc/dc1/svc/web"}),
     ("POST /v1/discovery-chain/{service}", "db", {"OverrideConnectTimeout": "1s"}),
@@ -206,11 +203,9 @@ async def test_every_operation_responds_as_the_document_says(cluster, world):
             await send(*request)
             assert request[0] in checker.succeeded, request
         await asyncio.sleep(40)  # until coordinates and flows are written
-        tokens = await send("GET /v1/acl/tokens")
         checker.known |= login_bodies(world.host("s0").runtime.clock.wall()) | {
             "index": index,
             "adoption": adoption_body(world.host("s0").runtime.clock.wall(), "spare"),
-            "legacy": next(each["AccessorID"] for each in tokens if each["SecretID"] == OLD_TOKEN),
             "peer": f"{world.host('s2').address}:8300",
             "snapshot": await send("GET /v1/snapshot"),
         }

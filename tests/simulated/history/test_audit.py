@@ -130,7 +130,6 @@ async def test_a_denied_write_names_its_targets_and_no_value(cluster):
         ("PUT acl/role", named),
         ("PUT acl/auth-method", named | {"Type": "jwt"}),
         ("PUT acl/binding-rule", {"AuthMethod": "aim"}),
-        ("PUT acl/update", {"ID": "hunter2", "Name": "aim"}),
     ):  # fmt: skip
         method, path = route.split()
         assert await cluster.status("c", method, f"/v1/{path}", body, token=nothing) in {403, 409}

@@ -24,6 +24,7 @@ PROXY_IN = {
 @as_user()
 async def test_a_blocking_query_wakes_when_defaults_change(user, path, proxy_in):
     await user.proxy("web", "db")
+    await asyncio.sleep(5.0)  # until the proxy has its virtual address
     plain = await user.get(path)
     assert await user.get(path + MERGED) == plain
     found = await user.woken(path + MERGED, user.entry("proxy-defaults", "global", Mode="direct"))
@@ -90,8 +91,8 @@ async def test_more_specific_settings_win_as_in_the_sidecar(user):
     assert db["Config"].items() <= settings.of_upstream("db", of_db, web).items()
 
 
-@simulated(1, api_compatibility="1.22")
-async def test_an_agent_merges_the_defaults_for_other_programs_than_ours(cluster):
+@simulated(1)
+async def test_an_agent_merges_the_defaults_unless_asked_not_to(cluster):
     async def read(query="", program="Go-http-client/1.1"):
         async with cluster.session("c") as session:
             response = await session.get(path + query, headers={"User-Agent": program})
@@ -116,7 +117,7 @@ async def test_an_agent_merges_the_defaults_for_other_programs_than_ours(cluster
     central["Config"] = {"a": 1, "b": 2, "protocol": "http"}
     assert found["Proxy"] == plain["Proxy"] | central
     assert await read(f"?hash={found['ContentHash']}&wait=1s") == found
-    assert await cluster.get("c", path) == await read(program="lictor-cli") == plain
+    assert await cluster.get("c", path) == await read(program="lictor-cli") == found
     assert await read("?as-registered") == plain
     cluster.crash("s0")
     assert await read() == plain

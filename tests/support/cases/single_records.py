@@ -304,7 +304,6 @@ class Subject:
                 agent/connect/ca/leaf/{service} query/{query}/execute query/{query}/explain""",
             self.id: """acl/binding-rule/{id} acl/policy/{id} acl/role/{id} acl/token/{accessor}
                 query/{query} connect/intentions/{id} session/info/{session}""",
-            self.secret: "acl/info/{id}",
             key: "kv/{key} lictor/history/kv/{key}",
             local: """agent/service/{service} agent/health/service/id/{service}
                 agent/health/service/name/{service}""",
@@ -408,7 +407,7 @@ REASONS = {
         /v1/lictor/proxies/taps /v1/lictor/tap/{service} /v1/lictor/xds /v1/lictor/xds/ports
     """,
     "converts a text, or returns a fixed one": """
-        /v1/acl/rules/translate /v1/acl/rules/translate/{accessor} /v1/acl/templated-policies
+        /v1/acl/templated-policies
         /v1/acl/templated-policy/name/{name} /v1/acl/templated-policy/preview/{name}
         /v1/lictor/kv/yaml/{key} /v1/lictor/openapi.json
     """,

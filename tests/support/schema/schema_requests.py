@@ -26,7 +26,7 @@ import schemathesis
 from hypothesis.errors import Unsatisfiable
 from schemathesis import GenerationMode
 
-from support.schema.schema_state import ACCESSOR, MANAGEMENT, NODE, OLD_TOKEN, SECRET, samples
+from support.schema.schema_state import ACCESSOR, MANAGEMENT, NODE, SECRET, samples
 
 LEAVE = "PUT /v1/agent/leave"
 CLOSED = "127.0.0.1:1"
@@ -130,7 +130,7 @@ class RequestBuilder:
             **dict.fromkeys(("session", "acquire", "release"), (ids["session"],)),
             **{kind: (ids[kind],) for kind in ("policy", "role")},
             "query": (ids["query"], "find-web"),
-            "id": tuple(own or (OLD_TOKEN, ids["policy"])),
+            "id": tuple(own or (ids["policy"],)),
         }
         bent = self._rng.random() < 0.8
         token = self._rng.choice([*[MANAGEMENT] * 18, SECRET, "unknown"]) if bent else MANAGEMENT

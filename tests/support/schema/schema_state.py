@@ -20,7 +20,6 @@ MANAGEMENT = "5c4e3a00-0000-4000-8000-000000000001"
 ACCESSOR = "5c4e3a00-0000-4000-8000-000000000002"
 SECRET = "5c4e3a00-0000-4000-8000-000000000003"
 """Of a token that may do little."""
-OLD_TOKEN = "5c4e3a00-0000-4000-8000-000000000004"
 
 ARGUMENTS = (
     '-hcl=acl { enabled = true default_policy = "deny" '
@@ -80,8 +79,6 @@ SHARED: tuple[tuple[str, Any], ...] = (
     ("PUT /v1/acl/role", {"Name": "readers", "Policies": [{"Name": "reader"}]}),
     ("PUT /v1/acl/token",
      {"AccessorID": ACCESSOR, "SecretID": SECRET, "Roles": [{"Name": "readers"}]}),
-    ("PUT /v1/acl/create",
-     {"ID": OLD_TOKEN, "Type": "client", "Rules": 'key "" { policy = "read" }'}),
     ("PUT /v1/acl/auth-method",
      {"Name": "signed", "Type": "jwt", "Config": {"JWTValidationPubKeys": [_PEM]}}),
     ("PUT /v1/acl/binding-rule", {"AuthMethod": "signed", "BindType": "role", "BindName": "a"}),
@@ -94,7 +91,6 @@ FURTHER: tuple[tuple[str, Any], ...] = (
     ("PUT /v1/agent/token", {"Token": MANAGEMENT}),
     ("POST /v1/agent/connect/authorize",
      {"Target": "db", "ClientCertURI": "spiffe://a.consul/ns/default/dc/dc1/svc/web"}),
-    ("PUT /v1/acl/update", {"ID": OLD_TOKEN, "Type": "client"}),
     ("POST /v1/acl/templated-policy/preview/{name}", {"Name": "web"}),
     ("POST /v1/acl/login", {"AuthMethod": "signed", "BearerToken": "e30.e30.e30"}),
     ("POST /v1/internal/acl/authorize", [{"Resource": "key", "Segment": "a", "Access": "read"}]),

@@ -152,8 +152,6 @@ class ProcessSite(Site):
         if name in self.clients:
             settings["ports.grpc_tls"] = self.port(f"{name} grpc")
         settings |= self.settings(name)
-        if list(agent.command) != processes.lictor_command():  # an earlier release lacks it
-            del settings["api_compatibility"]
         config_file = agent.directory / "agent.json"
         write_private(config_file, json.dumps(nested(settings), indent=2).encode())
         agent.arguments = [

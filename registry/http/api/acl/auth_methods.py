@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.acl.auth.binding_rules import new_rule_problem, token_name_problem
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import by, caseless, records
-from lictor.registry.http.routing.errors import bad_request, checked_uuid
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.errors import StatusError, bad_request, checked_uuid
+from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.model.acl import AuthMethod, BindingRule
@@ -20,7 +21,6 @@ from lictor.registry.model.commands.acl import (
     SetAuthMethod,
     SetBindingRule,
 )
-from lictor.registry.model.commands.base import Command
 from lictor.registry.model.operator.tokens import LogIn, LogOut
 from lictor.registry.model.questions.acl import (
     ListAuthMethods,
@@ -40,7 +40,7 @@ from .responses import (
     listed_method,
     token,
 )
-from .routes import one_or_none, read_list, route, written
+from .routes import deleted, one_or_none, read_list, route, written
 
 NO_NAME: Final = "the path must end in an auth method's name"
 NO_RULE: Final = "the path must end in a binding rule's ID"
@@ -96,9 +96,10 @@ async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
 
 
 @route("DELETE", "/v1/acl/auth-method/{name}", acl="acl:write")
-def delete_auth_method(request: Request) -> Command:
+async def delete_auth_method(request: Request) -> Propose[bool]:
     """Delete an auth method, its binding rules and the tokens that it issued."""
-    return DeleteAuthMethod(request.required(NO_NAME))
+    name = request.required(NO_NAME)
+    return await deleted(request, DeleteAuthMethod(name), ReadAuthMethod(name), "auth method")
 
 
 _RULES: Final = records(
@@ -160,9 +161,10 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
 
 
 @route("DELETE", "/v1/acl/binding-rule/{id}", acl="acl:write")
-def delete_binding_rule(request: Request) -> Command:
-    """Delete a binding rule; an unknown ID is not an error."""
-    return DeleteBindingRule(checked_uuid(request.required(NO_RULE), "binding rule"))
+async def delete_binding_rule(request: Request) -> Propose[bool]:
+    """Delete a binding rule; an unknown ID is a 404."""
+    id_ = checked_uuid(request.required(NO_RULE), "binding rule")
+    return await deleted(request, DeleteBindingRule(id_), ReadBindingRule(id_), "binding rule")
 
 
 @route("POST", "/v1/acl/login", acl="public", body=LoginBody)
@@ -176,4 +178,8 @@ async def log_in(request: Request) -> Reply[Token]:
 @route("POST", "/v1/acl/logout", acl="public")
 async def log_out(request: Request) -> Reply[bool]:
     """Delete the request's own token, if it was issued by a login."""
+    if not request.secret:
+        raise StatusError(
+            401, "send the token to log out in X-Consul-Token", code=ErrorCode.ACL_NOT_FOUND
+        )
     return Reply.of(await request.server.operate(LogOut(request.secret, request.origin)))

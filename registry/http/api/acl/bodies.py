@@ -196,23 +196,6 @@ class LoginBody(Record, frozen=True, kw_only=True):
     """Keys and values to record in the new token's description."""
 
 
-class OldTokenBody(Record, frozen=True, kw_only=True):
-    """A legacy token, from before Consul 1.4."""
-
-    id: str = ""
-    """The token's secret. Default: generated."""
-    name: str = ""
-    """Free text for people."""
-    type: str = ""
-    """``client``, which has its ``Rules``, or ``management``, which may do everything. Default:
-    ``client``.
-    """
-    rules: str = ""
-    """Rules in the legacy syntax, in which every name is a prefix."""
-    create_index: Uint = Uint(0)
-    modify_index: Uint = Uint(0)
-
-
 def links(bodies: tuple[LinkBody, ...]) -> tuple[acl.Link, ...]:
     """Convert links to records."""
     return tuple(acl.Link(id=body.id, name=body.name) for body in bodies)

@@ -16,10 +16,7 @@ from lictor.registry.limits import input_limits
 from lictor.registry.model.operator.federation import ReadReplication, Replication
 from lictor.registry.model.records import Record
 
-from . import auth_methods, legacy, policies, templated, tokens
 from .routes import route
-
-__all__ = ["auth_methods", "legacy", "policies", "route", "templated", "tokens"]  # as released
 
 
 class ReplicationStatus(Record, frozen=True, kw_only=True):

@@ -13,12 +13,11 @@ from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import caseless, records
 from lictor.registry.http.routing.acl_precedence import run_deferred_check
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.model.acl import ACLPolicy, ACLRole
 from lictor.registry.model.commands.acl import DeletePolicy, DeleteRole, SetPolicy, SetRole
-from lictor.registry.model.commands.base import Command
 from lictor.registry.model.questions.acl import ListPolicies, ListRoles, ReadPolicy, ReadRole
 from lictor.runtime.interfaces import uuid4
 
@@ -31,7 +30,7 @@ from .bodies import (
     templated_policies,
 )
 from .responses import GRANT_SELECTORS, Policy, PolicyListEntry, Role, listed_policy, policy, role
-from .routes import one, one_or_none, read_list, route, written
+from .routes import deleted, one, one_or_none, read_list, route, written
 
 NO_POLICY_ID = "the path must end in a policy's ID"
 NO_ROLE_ID = "the path must end in a role's ID"
@@ -63,7 +62,7 @@ def create_policy(request: Request) -> Awaitable[Reply[Policy]]:
 def read_policy(request: Request) -> Ask[Policy]:
     """Read a policy."""
     id_ = request.required(NO_POLICY_ID)
-    return one(ReadPolicy(checked_uuid(id_, "policy")), policy)
+    return _one_policy(ReadPolicy(checked_uuid(id_, "policy")))
 
 
 @route("PUT", "/v1/acl/policy/{id}", acl="acl:write", body=PolicyBody)
@@ -78,19 +77,23 @@ def change_policy(request: Request) -> Awaitable[Reply[Policy]]:
 
 
 @route("DELETE", "/v1/acl/policy/{id}", acl="acl:write")
-def delete_policy(request: Request) -> Command:
-    """Delete a policy; an unknown ID is not an error."""
+async def delete_policy(request: Request) -> Propose[bool]:
+    """Delete a policy; an unknown ID is a 404."""
     id_ = checked_uuid(request.required(NO_POLICY_ID), "policy")
     if id_ == READ_ONLY.id:
         raise Refused(f"the policy {READ_ONLY.name} is built in, and cannot be deleted")
-    return DeletePolicy(id_)
+    return await deleted(request, DeletePolicy(id_), ReadPolicy(id_), "policy")
 
 
 @route("GET", "/v1/acl/policy/name/{name}", acl="acl:read", reads=BLOCKING)
 def read_named_policy(request: Request) -> Ask[Policy]:
     """Read a policy by name."""
     name = request.required("the path must end in a policy's name")
-    return one(ReadPolicy(name=unquote(name)), policy)  # Go's client escapes it twice
+    return _one_policy(ReadPolicy(name=unquote(name)))  # Go's client escapes it twice
+
+
+def _one_policy(question: ReadPolicy) -> Ask[Policy]:
+    return one(question, policy, status=404, subject="Requested policy")
 
 
 async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[Policy]:
@@ -164,9 +167,10 @@ def write_role(request: Request) -> Awaitable[Reply[Role]]:
 
 
 @route("DELETE", "/v1/acl/role/{id}", acl="acl:write")
-def delete_role(request: Request) -> Command:
-    """Delete a role; an unknown ID is not an error."""
-    return DeleteRole(checked_uuid(request.required(NO_ROLE_ID), "role"))
+async def delete_role(request: Request) -> Propose[bool]:
+    """Delete a role; an unknown ID is a 404."""
+    id_ = checked_uuid(request.required(NO_ROLE_ID), "role")
+    return await deleted(request, DeleteRole(id_), ReadRole(id_), "role")
 
 
 @route("GET", "/v1/acl/role/name/{name}", acl="acl:read", reads=BLOCKING)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
-from lictor.registry.errors import Overloaded, PermissionDenied, Unavailable
+from lictor.registry.errors import Overloaded, PermissionDenied, Refused, Unavailable
 from lictor.registry.http.routing.acl_precedence import here_or_in_primary
 from lictor.registry.http.routing.errors import StatusError
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
@@ -53,12 +54,13 @@ route = RouteTable(
 )
 
 
-def one(question: Question, show: Callable[[Any], T]) -> Ask[T]:
-    """Query one record; a missing one is a 403 ``ACL not found``."""
+def one(question: Question, show: Callable[[Any], T], *, status: int, subject: str) -> Ask[T]:
+    """Query one record; a missing one is a ``status`` that says ``ACL not found``."""
 
     def present(answer: Answer) -> Reply[T]:
         if answer.value is None:
-            return Reply(403, NOT_FOUND.encode(), code=ErrorCode.ACL_NOT_FOUND)
+            missing = f"{subject} {phrases.NO_ACL_RECORD}"
+            return Reply(status, missing.encode(), code=ErrorCode.ACL_NOT_FOUND)
         return Reply.of(show(answer.value))
 
     return Ask(question, present)
@@ -88,7 +90,7 @@ async def written(
 ) -> Reply[T]:
     """Propose ``command``, then read the record back with ``question`` and return it."""
     key = await request.write(command)
-    read = partial(stored_record, request, question(str(key)))
+    read = partial(_stored_record, request, question(str(key)))
     try:
         found = await retry_overloaded(read, request.context.runtime.clock, tries=READ_TRIES)
     except Overloaded as error:  # a 429 would imply that nothing was written
@@ -98,7 +100,24 @@ async def written(
     return Reply.of(show(found))
 
 
-async def stored_record(request: Request, question: Question) -> Any:
+async def deleted(
+    request: Request, command: AnyCommand, question: Question, what: str
+) -> Propose[bool]:
+    """Propose the deletion ``command``; a 404 if ``question`` finds no record before.
+
+    The command is proposed in either case, because a secondary datacenter may lag.
+    """
+    existed = True
+    with suppress(Refused):  # the deletion reports it, as a write
+        existed = await _stored_record(request, question) is not None
+    if existed:
+        return Propose(command)
+    return Propose(
+        command, lambda _: Reply(404, phrases.NOTHING_TO_DELETE.format(what=what).encode())
+    )
+
+
+async def _stored_record(request: Request, question: Question) -> Any:
     """The record that ``question`` reads; from the primary if it is missing or denied here."""
     if not isinstance(question, ReadPolicy | ReadRole | ReadToken):
         return (await request.server.read(question)).value

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Final, cast
+from typing import Final
 
 import msgspec
 
+from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.json_decode import utc_offset
@@ -15,7 +16,7 @@ from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import by, records
 from lictor.registry.http.routing.acl_precedence import here_or_in_primary
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.model.acl import ACLToken
@@ -35,7 +36,7 @@ from .bodies import (
 )
 from .expanded import read_expanded
 from .responses import GRANT_SELECTORS, ExpandedToken, Token, listed_token, token
-from .routes import NOT_FOUND, one, read_list, route, written
+from .routes import NOT_FOUND, deleted, one, read_list, route, written
 
 NO_ID: Final = "the path must end in a token's AccessorID"
 MAX_INSTANT: Final = 2**63 - 1
@@ -77,11 +78,14 @@ _TOKENS: Final = records(
 )
 def list_tokens(request: Request) -> Ask[list[Token]]:
     """List tokens, optionally by ``?policy``, ``?role``, ``?authmethod`` or ``?servicename``."""
-    filters = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
-    if sum(map(bool, filters)) > 1:
-        raise Refused("?policy, ?role and ?authmethod exclude each other; keep one")
-    policy, role, method = filters
-    service = request.query.get("servicename") or ""
+    selectors = [
+        request.query.get(name) for name in ("policy", "role", "authmethod", "servicename")
+    ]
+    if sum(map(bool, selectors)) > 1:
+        raise Refused(
+            f"a token list {phrases.ONE_TOKEN_FILTER} ?authmethod, ?policy, ?role and ?servicename"
+        )
+    policy, role, method, service = selectors
     return read_list(ListTokens(policy, role, method, service), listed_token)
 
 
@@ -94,7 +98,7 @@ def create_token(request: Request) -> Awaitable[Reply[Token]]:
 @route("GET", "/v1/acl/token/self", acl="public", reads=BLOCKING)
 def read_own_token(request: Request) -> Ask[Token]:
     """Read the request's own token."""
-    return one(ReadOwnToken(request.secret), token)
+    return one(ReadOwnToken(request.secret), token, status=403, subject="token")
 
 
 @route("GET", "/v1/acl/token/{accessor}", acl="acl:read", reads=BLOCKING, query=("expanded",))
@@ -103,7 +107,7 @@ def read_token(request: Request) -> Ask[Token] | Awaitable[Reply[ExpandedToken]]
     question = ReadToken(checked_uuid(request.required(NO_ID), "token"))
     if "expanded" in request.query and request.flag("expanded") is not False:
         return read_expanded(request, question)
-    return one(question, token)
+    return one(question, token, status=403, subject="token")
 
 
 @route("PUT", "/v1/acl/token/{accessor}", acl="acl:write", body=TokenBody)
@@ -118,15 +122,15 @@ def change_token(request: Request) -> Awaitable[Reply[Token]]:
 
 
 @route("DELETE", "/v1/acl/token/{accessor}", acl="acl:write")
-async def delete_token(request: Request) -> Reply[bool]:
-    """Delete a token; an unknown ID is not an error."""
+async def delete_token(request: Request) -> Propose[bool]:
+    """Delete a token by its accessor ID; an unknown ID is a 404."""
     if uuid_problem(request.required(NO_ID)):
         raise Refused("the AccessorID in the path is not a UUID")
     accessor = request.rest.lower()
     own = (await request.server.read(ReadOwnToken(request.secret))).value
     if own is not None and own.accessor_id == accessor:
         raise Refused("a token cannot delete itself; send the request with another token")
-    return Reply.of(cast(bool, await request.write(DeleteToken(accessor))))
+    return await deleted(request, DeleteToken(accessor), ReadToken(accessor), "token")
 
 
 @route("PUT", "/v1/acl/token/{accessor}/clone", acl="acl:write", body=TokenBody)

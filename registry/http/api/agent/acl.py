@@ -20,7 +20,7 @@ from lictor.registry.agent.mesh.sidecar import with_sidecar
 from lictor.registry.agent.responses import AgentMember
 from lictor.registry.agent.validation import is_script
 from lictor.registry.compat.url import quoted
-from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.errors import NotFound, PermissionDenied
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.definitions import CheckDefinition, CheckRules, ServiceDefinition
@@ -129,17 +129,20 @@ def require_known(request: Request, service_id: str) -> None:
 
 
 def require_service(request: Request, service_id: str) -> None:
-    """Require ``service:write`` on an instance; with ACLs on, an unknown one is ``Refused``."""
-    if request.context.tokens is None:
-        return
+    """Require ``service:write`` on an instance; an unknown one is ``NotFound``."""
     require_any(request.authorizer, "write", "service")
     known = request.agent.name_of(service_id)
     if known is None:
-        raise Refused(
-            f"{phrases.UNKNOWN_SERVICE} {quoted(service_id)}",
-            code=ErrorCode.UNKNOWN_SERVICE,
-        )
+        raise _unknown_id("service", service_id, ErrorCode.UNKNOWN_SERVICE)
     _require_owner(request, known)
+
+
+def _unknown_id(what: str, id_: str, code: ErrorCode) -> NotFound:
+    return NotFound(
+        f"{phrases.UNKNOWN_ID.format(what=what)} {quoted(id_)}. "
+        f"GET /v1/agent/{what}s lists the IDs at this agent.",
+        code=code,
+    )
 
 
 def require_new_check(request: Request, definition: CheckDefinition) -> None:
@@ -177,13 +180,11 @@ def _is_loopback(peer: str) -> bool:
 
 
 def require_check(request: Request, check_id: str) -> None:
-    """Require write access to a check's owner; with ACLs on, an unknown check is ``Refused``."""
-    if request.context.tokens is None:
-        return
+    """Require write access to a check's owner; an unknown check is ``NotFound``."""
     _require_some_check(request)
     known = request.agent.owner_of(check_id)
     if known is None:
-        raise Refused(f"{phrases.UNKNOWN_CHECK} {quoted(check_id)}", code=ErrorCode.UNKNOWN_CHECK)
+        raise _unknown_id("check", check_id, ErrorCode.UNKNOWN_CHECK)
     _require_owner(request, known)
 
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from lictor.connect.records import UpstreamDefinition
 from lictor.registry.compat.json_decode import Shape, declare
+from lictor.registry.limits.input_limits import KIB
 from lictor.registry.model import records
 from lictor.registry.model.definitions import (
     CheckDefinition,
@@ -15,6 +16,9 @@ from lictor.registry.model.definitions import (
     ServiceDefinition,
 )
 from lictor.registry.model.records import Record
+
+MAX_AGENT_BODY: Final = 512 * KIB
+"""Bytes of a registration or of a connection to authorize. Source: Consul."""
 
 
 class CheckUpdate(Record, frozen=True, kw_only=True):

@@ -23,6 +23,9 @@ from lictor.runtime.interfaces import uuid4
 
 from . import acl as agent_acl
 
+MAX_PAYLOAD: Final = 300
+"""Bytes. Source: Consul."""
+
 route = RouteTable(
     "event",
     {
@@ -42,6 +45,7 @@ route = RouteTable(
 )
 async def fire(request: Request) -> Reply[EventResponse]:
     """Fire a user event at all agents, or those matching ``?node``, ``?service`` and ``?tag``."""
+    request.limit_body(MAX_PAYLOAD)
     query = request.query
     event = UserEvent(
         id=uuid4(request.context.runtime.rng),

@@ -42,7 +42,8 @@ from lictor.registry.model.records import CRITICAL, PASSING, WARNING, HealthChec
 from lictor.registry.rpc.timeouts import within
 
 from . import acl as agent_acl
-from .bodies import AgentTokenBody, CheckUpdate
+from .bodies import MAX_AGENT_BODY, AgentTokenBody, CheckUpdate
+from .merged_service import read_merged_service
 from .responses import NO_HEALTH, AgentSelf, SelfConfig, UnknownServiceHealth
 
 T = TypeVar("T")
@@ -246,6 +247,8 @@ def list_services(request: Request) -> Render[dict[str, AgentService]]:
 )
 async def read_service(request: Request) -> Reply[AgentService]:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
+    if "as-registered" not in request.query:
+        return await read_merged_service(request)
     wait = bounded_wait(waiting(request.query)[0], request.config)
     request.refuse_namespace()
     agent_acl.require_known(request, request.rest)
@@ -265,6 +268,7 @@ async def read_service(request: Request) -> Reply[AgentService]:
 )
 async def register_service(request: Request) -> Reply[Empty]:
     """Register or replace a service, with its checks."""
+    request.limit_body(MAX_AGENT_BODY)
     definition = await request.process_body(request.decode, ServiceDefinition)
     for service in with_sidecar(definition):
         input_limits.check_copies(service.tags or definition.tags, len(service.all_checks))
@@ -338,6 +342,7 @@ def list_checks(request: Request) -> Render[dict[str, HealthCheck]]:
 @route("PUT", "/v1/agent/check/register", acl="node:write", body=CheckDefinition)
 async def register_check(request: Request) -> Reply[Empty]:
     """Register or replace a check."""
+    request.limit_body(MAX_AGENT_BODY)
     definition = await request.process_body(request.decode, CheckDefinition)
     agent_acl.require_new_check(request, definition)
     agent_acl.require_script_caller(request, [definition])

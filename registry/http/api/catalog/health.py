@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.agent.acl.cache import DENY_ALL
 from lictor.registry.filter import CHECK_FIELDS, HEALTH_FIELDS, compile_filter
 from lictor.registry.http.api.lists import caseless
 from lictor.registry.http.routing.errors import bad_request
@@ -91,26 +93,38 @@ def list_service_health(request: Request) -> ServiceHealth:
     "GET",
     "/v1/health/connect/{service}",
     acl="service:read",
+    local_acl=True,
     reads=CACHED_DISCOVERY,
     query=("near", "node-meta", "passing", "merge-central-config"),
     listing=_HEALTH,
 )
 def list_connect_health(request: Request) -> ServiceHealth:
     """List a service's mesh-capable instances with their checks."""
-    return service_health(request, connect=True)
+    question = service_health(request, connect=True)
+    _require_read(request)
+    return question
 
 
 @route(
     "GET",
     "/v1/health/ingress/{service}",
     acl="service:read",
+    local_acl=True,
     reads=CACHED_DISCOVERY,
     query=("near", "node-meta", "tag", "passing", "merge-central-config"),
     listing=_HEALTH,
 )
 def list_ingress_health(request: Request) -> ServiceHealth:
     """List the ingress gateways for a service with their checks."""
-    return service_health(request, connect=False, ingress=True)
+    question = service_health(request, connect=False, ingress=True)
+    _require_read(request)
+    return question
+
+
+def _require_read(request: Request) -> None:
+    """Require ``service:read``. If an outage leaves the token unresolved, the read decides."""
+    if isinstance(request.resolved, Authorizer) and request.resolved is not DENY_ALL:
+        request.require("service", request.rest, "read")
 
 
 def service_health(request: Request, *, connect: bool, ingress: bool = False) -> ServiceHealth:

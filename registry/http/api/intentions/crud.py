@@ -94,6 +94,7 @@ def list_intentions(request: Request) -> Ask[list[Intention]]:
 async def create_intention(request: Request) -> Propose[IDResponse]:
     """Create an intention and return its ID."""
     body = await request.process_body(_decode, request, 500)
+    _refuse_other_namespaces(_ends_of(body))
     check_datacenter(request.query, request.config.datacenter)
     _defer_write_check(request, body)
     if body.id:
@@ -127,6 +128,7 @@ async def read_intention(request: Request) -> Reply[Intention]:
 async def replace_intention(request: Request) -> Reply[IDResponse]:
     """Update an intention by ID; its source and destination may change."""
     body = await request.process_body(_decode, request)
+    _refuse_other_namespaces(_ends_of(body))
     _defer_write_check(request, body)
     old = await _existing(request, "modify")
     body = await _validated(request, body)
@@ -181,6 +183,7 @@ async def read_exact(request: Request) -> Reply[Intention]:
 async def write_exact(request: Request) -> Reply[bool]:
     """Create or update the intention with this source and destination; its ID is preserved."""
     pair = ends(request)
+    _refuse_other_namespaces(pair)
     body = await request.process_body(_decode, request)
     merged = msgspec.structs.replace(
         body,
@@ -296,12 +299,8 @@ def _decode(request: Request, status: int = 400) -> IntentionBody:
     )
 
 
-def refuse_other_namespaces(request: Request) -> None:
+def _refuse_other_namespaces(pair: Ends) -> None:
     """A 400 for the write of an intention that can match no service of the default namespace."""
-    try:
-        pair = ends(request) if request.path == PATH + "/exact" else _decode(request)
-    except StatusError:
-        return  # the route's handler reports it, with its own status
     for field, name in (("SourceNS", pair.source_ns), ("DestinationNS", pair.destination_ns)):
         if name.lower() not in {rules.DEFAULT_NS, "*"}:
             raise bad_request(f'{field} must be "default" or "*": {NAMESPACES.reason}')

@@ -52,7 +52,7 @@ class Intention(Record, frozen=True, kw_only=True):
     """Unused."""
     default_port: int
     """Unused."""
-    meta: dict[str, str]
+    meta: dict[str, str] = msgspec.field(default_factory=dict)
     """Your own keys and values: up to 64 pairs."""
     precedence: int
     created_at: str

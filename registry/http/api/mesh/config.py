@@ -9,11 +9,12 @@ from typing import Any, Final, TypedDict, cast
 
 from lictor import phrases
 from lictor.connect.discovery import release
-from lictor.connect.discovery.chain import Chain, Overrides
+from lictor.connect.discovery.chain import Overrides
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
     INTENTIONS,
     KIND_OF,
+    WILDCARD,
     AnyEntry,
     ProxyDefaults,
 )
@@ -27,7 +28,7 @@ from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
-from lictor.registry.config_entries.problems import Misnamed, Nameless
+from lictor.registry.config_entries.problems import Misnamed, Nameless, WildcardDefaults
 from lictor.registry.config_entries.validation import kind_of, read_new_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
 from lictor.registry.filter import ENTRY_FIELDS
@@ -57,9 +58,10 @@ from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer import Answer
 
-from . import entry_durations, entry_json, own_form
+from . import entry_durations, entry_json
 from .connect import require_connect
 from .entry_warnings import write_with_warnings
+from .partitioned_chain import PartitionedChain, partitioned
 
 PROXY_DEFAULTS: Final = KIND_OF[ProxyDefaults]
 MODES: Final = frozenset({"", "none", "local", "remote"})
@@ -141,6 +143,8 @@ def _write_command(request: Request) -> AnyCommand:
                 request.defer_token_check()
             if isinstance(error, Nameless | Misnamed):
                 request.defer_authorization(KINDS[kind].write, "")
+            elif isinstance(error, WildcardDefaults):
+                request.defer_authorization("service", WILDCARD)
             raise
         request.refuse_namespace()
         if isinstance(entry, ServiceIntentions):
@@ -164,7 +168,7 @@ def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]
     request.defer_token_check()
     if kind and kind not in KINDS:
         raise Refused(f"{phrases.UNKNOWN_ENTRY_KIND}: {kind}", code=ErrorCode.UNKNOWN_ENTRY_KIND)
-    as_text = own_form.wants_text(request)
+    as_text = _wants_text(request)
     printed = partial(entry_json.printed, for_lictor=as_text)
 
     def present_all(answer: Answer) -> Reply[list[AnyConfigEntry]]:
@@ -235,7 +239,7 @@ MAX_PROTOCOL: Final = 256
 class CompiledChain(TypedDict):
     """A service's discovery chain."""
 
-    Chain: Chain
+    Chain: PartitionedChain
     """The service's router, splitter and resolver entries, combined into one graph."""
 
 
@@ -292,13 +296,12 @@ def _chain(request: Request, overrides: Overrides) -> Ask[CompiledChain]:
     datacenter = request.query.get("compile-dc") or request.config.datacenter
     input_limits.NAME.check(len(service), "service")  # both are repeated in every target
     input_limits.NAME.check(len(datacenter), "compile-dc")
-    as_text = own_form.wants_text(request)
+    as_text = _wants_text(request)
 
     def present(answer: Answer) -> Reply[CompiledChain]:
-        body = answer.body
-        if not as_text and entry_durations.has_any(body):
-            body = encode_json(entry_durations.with_numbers(answer.value))
-        return Reply(200, b'{"Chain":' + body + b"}", JSON)
+        if as_text:  # Lictor's proxies have the stored names in their metrics and their status
+            return Reply(200, b'{"Chain":' + answer.body + b"}", JSON)
+        return Reply.of({"Chain": partitioned(_shown(answer, as_text=False))})
 
     return Ask(CompileChain(service, datacenter, overrides, request.config.datacenter), present)
 
@@ -330,6 +333,11 @@ def as_entry(value: Any) -> Mapping[str, Any]:
         raise InvalidRequest("expected an object")
     input_limits.check_entry(value)
     return value
+
+
+def _wants_text(request: Request) -> bool:
+    """Whether to give config entries and chains as they are stored, with durations as text."""
+    return request.query.get("durations") == "text"
 
 
 def _cas(request: Request) -> int | None:

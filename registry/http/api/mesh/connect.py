@@ -15,6 +15,7 @@ from lictor.registry.agent.responses import Leaf
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.errors import Refused
+from lictor.registry.http.api.agent.bodies import MAX_AGENT_BODY
 from lictor.registry.http.api.intentions.responses import Intention, intentions_from
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
@@ -127,7 +128,12 @@ async def read_configuration(request: Request) -> Reply[CAConfiguration]:
     answer = await request.server.read(ReadCAConfiguration())
     if answer.value is None:
         raise Refused("The CA is not initialized yet; the leader's log says why")
-    return Reply(200, answer.body, JSON)
+    stored: CAConfiguration = answer.value
+    if stored.create_index != stored.modify_index or not stored.config:
+        return Reply.of(stored)
+    # An initial configuration may hold this obsolete key. A client that wrote it reads it back.
+    config = {key: value for key, value in stored.config.items() if key != "RotationPeriod"}
+    return Reply.of(replace(stored, config=config))
 
 
 @route(
@@ -223,6 +229,7 @@ async def read_leaf(request: Request) -> Reply[Leaf]:
 )
 async def authorize(request: Request) -> Reply[Authorization]:
     """Authorize a connection from a client certificate's identity to a service."""
+    request.limit_body(MAX_AGENT_BODY)
     body = await request.process_body(request.decode, AuthorizeBody)
     if not body.target:
         raise bad_request("Target needs the name of the called service")
@@ -276,8 +283,6 @@ def _reason(request: Request, verdict: rules.Verdict) -> str:
         is_overruled = request.config.default_allow and not verdict.allowed  # by the servers
         if request.config.has_intention_policy or is_overruled:
             return "Default intention policy"
-        if not request.config.acl_enabled:
-            return phrases.ALLOWED_WITHOUT_ACLS
         return phrases.DECIDED_BY_ACLS
     layer = "L7 intention" if rule.permissions else "intention"
     action = rule.action.upper() or "PERMISSIONS"

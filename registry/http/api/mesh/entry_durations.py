@@ -1,6 +1,6 @@
 """The durations of config entries that Consul prints as nanoseconds, not as text.
 
-Go clients can read them only as numbers. :mod:`.own_form` says which requests get text.
+Go clients can read them only as numbers. A request with ``?durations=text`` gets text.
 """
 
 from __future__ import annotations

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TypedDict
+
+from msgspec.structs import asdict
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -11,7 +14,7 @@ from lictor.registry.compat import durations
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_decode import ReadableDuration, Uint
 from lictor.registry.compat.url import BadNumber
-from lictor.registry.errors import Refused
+from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Empty, Propose, Reply
@@ -29,6 +32,7 @@ from lictor.registry.model.operator.cluster import (
     AdmitServer,
     HealthReport,
     ListPeers,
+    Peer,
     Peers,
     ReadHealth,
     ReadState,
@@ -78,6 +82,22 @@ class AutopilotBody(Record, frozen=True, kw_only=True):
     modify_index: Uint = Uint(0)
 
 
+class RaftServer(Peer, frozen=True, kw_only=True):
+    """A member of Raft's configuration, with its progress."""
+
+    last_index: int
+    """The index of its last log entry; 0 if that is not known, as with ``?stale``."""
+
+
+class RaftConfiguration(Record, frozen=True, kw_only=True):
+    """Raft's configuration, with the progress of each server."""
+
+    servers: tuple[RaftServer, ...]
+    """The servers that replicate the log."""
+    index: int
+    """Unused."""
+
+
 @route(
     "GET",
     "/v1/operator/raft/configuration",
@@ -85,11 +105,20 @@ class AutopilotBody(Record, frozen=True, kw_only=True):
     reads=VALIDATES_OPTIONS,
     rate_limited=False,
 )
-async def read_raft_configuration(request: Request) -> Reply[Peers]:
+async def read_raft_configuration(request: Request) -> Reply[RaftConfiguration]:
     """Read the Raft configuration from the leader, or with ``?stale`` from this server."""
     stale = request.read_options.mode == "stale"
     check_datacenter(request.query, request.config.datacenter)
-    return Reply.of(await request.server.operate(ListPeers(stale=stale)))
+    peers: Peers = await request.server.operate(ListPeers(stale=stale))
+    indexes: dict[str, int] = {}
+    if not stale:  # only the leader knows them
+        with suppress(RegistryError):  # the configuration is needed most when a cluster is unwell
+            health: HealthReport = await request.server.operate(ReadHealth())
+            indexes = {server.id: server.last_index for server in health.servers or ()}
+    servers = tuple(
+        RaftServer(**asdict(peer), last_index=indexes.get(peer.id, 0)) for peer in peers.servers
+    )
+    return Reply.of(RaftConfiguration(servers=servers, index=peers.index))
 
 
 @route(

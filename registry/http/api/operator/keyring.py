@@ -6,10 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from lictor.error_codes import ErrorCode
-from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.url import parse_bool, quoted
-from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import records
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Empty, Reply
@@ -59,9 +56,9 @@ def _wan_first(keyring: Any) -> Key:
 )
 async def list_keys(request: Request) -> Reply[Sequence[KeyringResponse]]:
     """List the keys of each gossip pool, and how many members have each."""
+    request.require("keyring", "", "read")
     relay_factor = _relay_factor(request)
     local_only = _local_only(request)
-    _require(request, "read", "the token needs keyring:read to list gossip keys")
     found = await request.agent.keys(
         local_only=local_only, relay_factor=relay_factor, token=request.secret
     )
@@ -97,21 +94,15 @@ async def remove_key(request: Request) -> Reply[Empty]:
 
 
 async def _change(request: Request, operation: str) -> Reply[Empty]:
+    request.require("keyring", "", "write")
     body = await request.process_body(request.decode, KeyBody)
     relay_factor = _relay_factor(request)
     if _local_only(request):
         raise bad_request("a key changes in every datacenter; remove ?local-only")
-    _require(request, "write", "the token needs keyring:write to change gossip keys")
     await request.agent.change_keys(
         operation, body.key, relay_factor=relay_factor, token=request.secret
     )
     return Reply()
-
-
-def _require(request: Request, access: Access, refusal: str) -> None:
-    """Raise ``Refused`` without ``keyring:<access>``."""
-    if not request.authorizer.allows("keyring", "", access):
-        raise Refused(refusal, code=ErrorCode.PERMISSION_DENIED)
 
 
 def _relay_factor(request: Request) -> int:

@@ -292,7 +292,8 @@ class KeptRegistration:
             else:
                 yield Request("GET", f"/v1/agent/service/{self._id}", timeout=timeout)
             if self._sidecar_id:
-                yield Request("GET", f"/v1/agent/service/{self._sidecar_id}", timeout=timeout)
+                path = f"/v1/agent/service/{self._sidecar_id}"  # its defaults would need a server
+                yield Request("GET", path, {"as-registered": ""}, timeout=timeout)
         except Refused as error:
             if not is_unknown(error):
                 raise

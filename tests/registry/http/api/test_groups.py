@@ -231,4 +231,5 @@ async def test_agent_errors_keep_their_messages(whole):
     assert refused.status == 400
     assert "Name" in refused.text
     unknown = await whole.put("/v1/agent/check/pass/nope")
-    assert (unknown.status, unknown.text) == (500, 'CheckID "nope" does not have associated TTL')
+    assert unknown.status == 404
+    assert unknown.text.startswith('Unknown check ID "nope"')

@@ -50,7 +50,8 @@ async def test_peers_come_from_the_leader_unless_stale_is_set(agent):
     for query in ("", "?stale", "?consistent"):
         found = await agent.get(f"/v1/operator/raft/configuration{query}")
         assert json.loads(found.body)["Servers"][0]["ID"] == "i1"
-    assert agent.server.operator_requests == [ListPeers(), ListPeers(stale=True), ListPeers()]
+    at_leader = [ListPeers(), ReadHealth()]
+    assert agent.server.operator_requests == [*at_leader, ListPeers(stale=True), *at_leader]
 
 
 async def test_a_peer_is_removed_by_one_name(agent):

@@ -192,10 +192,3 @@ async def test_one_config_entry_is_no_list(agent):
 
 async def test_a_bad_limit_is_refused_before_the_wait(agent):
     assert (await agent.get("/v1/catalog/nodes?limit=x&index=999&wait=5m")).status == 400
-
-
-def test_a_legacy_token_secret_is_not_in_the_cursor():
-    rows = [{"ID": f"secret-{number}", "CreateIndex": 1} for number in range(2)]
-    query = parse_query("limit=1")
-    after = part(Reply.of(rows), "/v1/acl/list", query).headers[NEXT]
-    assert "secret" not in "".join(parse_part(parse_query(f"after={after}")).after)

@@ -296,6 +296,7 @@ def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_rea
         "Last-Event-ID",
         "Origin",
         "Sec-Fetch-Site",
+        "User-Agent",
         "X-Forwarded-For",
         "X-Forwarded-Proto",
     }

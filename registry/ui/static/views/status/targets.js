@@ -1,6 +1,6 @@
 /** The healthy instances of each target of a discovery chain. No DOM. */
 
-import { APIError, mayAccess, read, send } from "../../core/api.js";
+import { APIError, read, send } from "../../core/api.js";
 import { count, number } from "../../core/format.js";
 import * as sources from "../../core/sources.js";
 
@@ -25,7 +25,6 @@ async function healthOf({ Service, Datacenter: dc, Subset: { Filter, OnlyPassing
     if (isFiltered) return null;
     /** @type {Instance[]} */
     const found = JSON.parse(text);
-    if (!found.length && !(await mayAccess("read", "service", Service, signal))) return null;
     const accepted = OnlyPassing ? ["passing"] : ["passing", "warning"];
     return {
       healthy: found.filter((each) => each.Checks.every((check) => accepted.includes(check.Status))).length,

@@ -48,13 +48,6 @@ async def test_a_hash_that_is_sent_may_be_any_text(kind):
     assert made.status == 200
 
 
-async def test_rules_that_cannot_be_translated_are_a_bad_request():
-    async with MemoryAgent(acl_enabled=True) as agent:
-        refused = await agent.request("POST", "/v1/acl/rules/translate", b"[]")
-    assert refused.status == 400
-    assert refused.text.startswith("Rules: line 1, column 1")
-
-
 async def test_a_blocking_query_on_policies_sees_a_new_one():
     async with MemoryAgent(acl_enabled=True) as agent:
         agent.server.apply(InitializeACL())

@@ -1,4 +1,4 @@
-"""Our own command line and Python client against an agent with either ``api_compatibility``."""
+"""The command line and the Python client against a real agent with ACLs."""
 
 import json
 
@@ -22,10 +22,9 @@ ENTRIES = [
 ]
 
 
-@pytest.fixture(scope="module", params=["1.8", "1.22"])
-def agent(request):
+@pytest.fixture(scope="module")
+def agent():
     settings = {
-        "api_compatibility": request.param,
         "acl.enabled": True,
         "acl.default_policy": "deny",
         "acl.tokens.initial_management": ROOT,
@@ -47,7 +46,7 @@ def lictor(agent, monkeypatch, capfd):
     return call
 
 
-def test_commands_whose_answers_differ(lictor, tmp_path):
+def test_commands_read_what_they_wrote(lictor, tmp_path):
     (tmp_path / "entries.json").write_text(json.dumps({"Entries": ENTRIES}))
     lictor(f"apply -name=test {tmp_path}")
     assert "No changes" in lictor(f"plan -name=test {tmp_path}")
