@@ -254,7 +254,8 @@ def test_spans_connect_the_caller_to_the_application(mesh):
     parents = []
 
     def is_connected():
-        parents.extend(mesh.ask("/").seen.headers.get("traceparent", ()))
+        if (answer := mesh.ask("/")).status != 503:  # see the drain, below
+            parents.extend(answer.seen.headers.get("traceparent", ()))
         spans = {each.span_id: each for each in collector.spans}
         for parent in parents:
             hops, span = [], spans.get(parent.split("-")[2])

@@ -139,21 +139,28 @@ def test_a_rotation_costs_no_count_of_the_figures_or_of_a_tap(mesh):
     def counted():
         return sum(each["Requests"] for each in mesh.agent.get("/v1/lictor/traffic")["Edges"])
 
+    def streams():
+        return {each["ConnectedAt"] for each in mesh.agent.get("/v1/lictor/xds")}
+
     token = mesh.new_token()
     mesh.envoy("-sidecar-for=db")
+    former_streams = streams()
     command = [*lictor_command(), "connect", "tap", f"-http-addr={mesh.agent.address}", "db"]
     pipes = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
     tap = mesh.stack.enter_context(subprocess.Popen(command, text=True, **pipes))
     mesh.stack.callback(tap.kill)
     assert any("Attached to 1 of 1" in line for line in tap.stderr)
     for number in range(60):
+        if number == 35:  # what Envoy reports with a deleted token does not count
+            wait_for("a stream with the new token", lambda: streams() - former_streams)
+            mesh.agent.request("DELETE", token)
         if number in {10, 35}:
-            old, token = token, mesh.new_token()
-            if number == 35:
-                mesh.agent.request("DELETE", old)
+            mesh.new_token()
         assert mesh.serves()
         time.sleep(0.1)
-    wait_for("every connection in the figures", lambda: counted() == 60, seconds=20)
+    with suppress(TimeoutError):
+        wait_for("every connection in the figures", lambda: counted() >= 60, seconds=20)
+    assert counted() == 60
     time.sleep(2)  # the tap may be a little behind
     tap.send_signal(signal.SIGINT)
     summary = tap.communicate()[1].splitlines()[-1]
