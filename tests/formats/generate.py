@@ -26,7 +26,7 @@ from lictor.raft.transport.handshake import RAFT_VERSIONS
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import versions as rpc_versions
 
-from .agents import GOSSIP_KEY, agents, send, tables
+from .agents import GOSSIP_KEY, agents, anonymous, send, tables
 from .host_files import managed_hosts, takeover_files
 from .population import CLIENT_READS, SERVER_READS, populate
 from .samples import FIXTURES, Sampler, decoded, goals_met, goals_of, stored_samples, type_of
@@ -104,10 +104,6 @@ def errors() -> dict:
         }
         for tag, kind in rpc_codec.KINDS.items()
     }
-
-
-def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    return member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
 
 def write_data_directories(target: Path) -> None:

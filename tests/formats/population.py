@@ -149,8 +149,8 @@ def fill_catalog(server) -> None:
     put("/v1/operator/autopilot/configuration", {"MaxTrailingLogs": 123, "MinQuorum": 1})
 
 
-def fill_mesh(server) -> None:
-    for entry in CONFIG_ENTRIES:
+def fill_mesh(server, entries=CONFIG_ENTRIES) -> None:
+    for entry in entries:
         send(server, "PUT", "/v1/config", entry)
     rule = {"SourceName": "web", "DestinationName": "db", "Action": "deny", "Meta": {"by": "ops"}}
     send(server, "POST", "/v1/connect/intentions", rule)
