@@ -13,11 +13,6 @@ not_in_nav: |
   /decisions/0*.md
   # reference/cli.md lists them
   /reference/cli/*.md
-  # pointers from the addresses that earlier releases print
-  /*.md
-  /guides/clusters.md
-  /guides/storage.md
-  /guides/vault.md
 
 validation:
   omitted_files: warn

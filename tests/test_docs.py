@@ -42,20 +42,6 @@ from lictor.registry.model.format_version import FORMAT_VERSION
 MKDOCS = ROOT / "mkdocs.yml"
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
-MOVED_PAGES = {
-    "clusters.md": "guides/hosts.md",
-    "datacenters.md": "guides/datacenters.md",
-    "guides/clusters.md": "hosts.md",
-    "guides/storage.md": "../reference/storage.md",
-    "guides/vault.md": "../reference/vault.md",
-    "kubernetes.md": "guides/kubernetes-sync.md",
-    "production.md": "guides/production.md",
-    "security.md": "design/security.md",
-    "storage.md": "reference/storage.md",
-    "ui.md": "reference/ui.md",
-    "vault.md": "reference/vault.md",
-}
-"""Addresses that releases name in the doctor's fixes, deployment files or the OpenAPI document."""
 SHIPPED_FOLDERS = (
     "cli", "connect", "deploy", "dns", "docs/monitoring", "examples", "raft", "registry", "src",
 )  # fmt: skip
@@ -299,15 +285,8 @@ def test_every_page_is_in_the_navigation():
     listed.update(f"decisions/{name}" for name in decisions)
     index = (ROOT / "docs/reference/cli.md").read_text()
     listed.update(f"reference/{name}" for name in re.findall(r"\]\((cli/.*?)\)", index))
-    listed.update(MOVED_PAGES)
     pages = {page.relative_to(ROOT / "docs").as_posix() for page in ROOT.glob("docs/**/*.md")}
     assert pages - listed == set(), "add a line to `nav` in mkdocs.yml, or to decisions/index.md"
-
-
-@pytest.mark.parametrize(("old", "new"), MOVED_PAGES.items())
-def test_an_address_that_a_release_prints_leads_to_its_page(old, new):
-    assert f"]({new})" in (ROOT / "docs" / old).read_text()
-    assert ((ROOT / "docs" / old).parent / new).is_file()
 
 
 def shipped_files() -> list[Path]:
@@ -321,11 +300,11 @@ def shipped_files() -> list[Path]:
 
 
 def is_current_address(name: str, anchor: str) -> bool:
-    """Whether ``name`` is in ``docs/``, and no pointer. A decision may go by its number."""
+    """Whether ``name`` is in ``docs/``. A decision may go by its number."""
     page = ROOT / "docs" / name
     if re.fullmatch(r"decisions/\d+", name):
         page = next(page.parent.glob(f"{page.name}-*.md"), page)
-    return page.exists() and name not in MOVED_PAGES and (not anchor or anchor in anchors(page))
+    return page.exists() and (not anchor or anchor in anchors(page))
 
 
 def test_manual_addresses_in_source_deployment_files_and_alert_rules_exist():

@@ -13,7 +13,7 @@ from lictor.registry.errors import InvalidConfig
 from lictor.runtime.interfaces import uuid4
 
 from . import sources, validation
-from .agent import AgentConfig, Listen, Listeners, Timings
+from .agent import AgentConfig, Listen, Listeners
 from .build import DEV, build, duration_problems
 from .debug import debug_config
 from .ignored_settings import no_effect, warn_about_ignored
@@ -30,7 +30,6 @@ __all__ = [
     "Listen",
     "Listeners",
     "Loaded",
-    "Timings",
     "debug_config",
     "load",
 ]

@@ -17,7 +17,7 @@ import msgspec
 
 from . import wire
 from .errors import MalformedMessage
-from .wire import UInt8, UInt16, UInt32, UInt64
+from .wire import UInt8, UInt16, UInt32
 
 
 class Kind(IntEnum):
@@ -196,10 +196,3 @@ class PushPull(msgspec.Struct, frozen=True):
     states: Sequence[MemberState] = ()
     user_state: bytes = b""
     join: bool = False
-
-
-__all__ = [
-    "Ack", "Alive", "Compressed", "Dead", "ErrorReply", "Gossip", "IndirectPing", "Kind",
-    "MemberState", "Nack", "Ping", "PushPull", "PushPullHeader", "State", "Suspect", "UInt64",
-    "UserHeader", "decode", "encode",
-]  # fmt: skip

@@ -30,7 +30,6 @@ from lictor.connect.records import ExposePath as ExposePath
 from lictor.connect.records import Locality as Locality
 from lictor.connect.records import MeshGateway as MeshGateway
 from lictor.connect.records import Record as Record
-from lictor.connect.records import go_name as go_name
 from lictor.registry.membership.coordinates import Coordinate
 
 Health: TypeAlias = Literal["passing", "warning", "critical"]

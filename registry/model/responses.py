@@ -281,20 +281,6 @@ def listed_check(check: HealthCheck) -> HealthCheck:
     return msgspec.structs.replace(check, service_tags=())
 
 
-__all__ = [
-    "CatalogService",
-    "CheckServiceNode",
-    "NodeDump",
-    "NodeServiceList",
-    "NodeWithServices",
-    "OperationFailed",
-    "Settled",
-    "catalog_service",
-    "listed_check",
-    "listed_service",
-]
-
-
 class AutopilotConfiguration(Record, frozen=True, kw_only=True):
     """The autopilot configuration in a response.
 

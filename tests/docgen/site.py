@@ -43,9 +43,6 @@ SECTION_BOOST = 2.5
 OPEN_SECTIONS = "navigation.sections"
 """The theme's feature that shows the pages of every section in the navigation."""
 
-POINTER = "This page has moved to "
-"""How a page begins that only keeps an old address working."""
-
 
 def on_config(config):
     """Name the anchors of headings as GitHub does."""
@@ -83,8 +80,6 @@ def on_page_markdown(markdown, page, **_):
 def on_page_content(html, page, **_):
     """Set the page's rank in the search, and mark up code and tables for ``site.css``."""
     folder = page.file.src_uri.rpartition("/")[0]
-    if page.markdown.startswith(POINTER):
-        page.meta["search"] = {"exclude": True}
     boost = SEARCH_BOOSTS.get(page.file.src_uri) or SEARCH_BOOSTS.get(folder, OTHER_BOOST)
     page.meta.setdefault("search", {"boost": boost})
     html = INLINE_CODE.sub(_breakable, html)

@@ -8,11 +8,8 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import field
 
-from lictor.registry.agent.facade import AgentFacade as AgentAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.model.dns_explanation import DNSExplanation
-from lictor.registry.model.questions.base import Mode
-from lictor.registry.model.records import HealthCheck
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.telemetry.collector import MetricNames
@@ -155,7 +152,3 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     def current_primary(self) -> str:
         """The name of the primary datacenter, which a promotion changes."""
         return self.find_primary() or self.primary_datacenter
-
-
-# AgentAccess, HealthCheck and Mode are here only because a release offered them
-__all__ = ["AgentAccess", "HTTPConfig", "HealthCheck", "Mode", "ProcessAccess"]
