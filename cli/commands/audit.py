@@ -6,7 +6,7 @@ import io
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -172,7 +172,8 @@ def _read(path: str) -> Iterable[bytes]:
     """The lines of a file as they were hashed: in UTF-8, and without their ends."""
     try:
         with sys.stdin.buffer if path == "-" else Path(path).open("rb") as source:
-            file = io.BufferedReader(source)  # its peek waits for a slow pipe to fill the buffer
+            # A second buffer's peek waits until a slow pipe has filled it.
+            file = io.BufferedReader(cast("io.RawIOBase", source))
             text = io.TextIOWrapper(file, encoding_of(file.peek()), "replace", newline="\n")
             while line := text.readline(MAX_LINE):
                 yield line.removesuffix("\n").removesuffix("\r").encode()

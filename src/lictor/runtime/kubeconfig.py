@@ -182,10 +182,3 @@ def _hide_secrets(record: logging.LogRecord) -> bool:
     if record.module == "kube_config":
         record.msg = without_secrets(record.msg)
     return True
-
-
-def _hide_secrets(record: logging.LogRecord) -> bool:
-    """A filter for the root logger, where the library reports a plugin's malformed entry."""
-    if record.module == "kube_config":
-        record.msg = without_secrets(record.msg)
-    return True
