@@ -15,13 +15,13 @@ import sys
 import tempfile
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from support import processes
-from support.agent_pair import knows_itself
+from support.agent_pair import begin_virtual_addresses, knows_itself
 from support.cases.http_grammar import KINDS, stories
 from support.differential import OWN_NODE, Step, Story, StoryRun, ask
 from support.polling import attempts
@@ -61,6 +61,8 @@ class Pair:
         agent.start()
         for _ in attempts("a ready agent", seconds=20):
             if knows_itself(agent):
+                if make is processes.lictor:
+                    begin_virtual_addresses(agent)
                 return agent
         raise AssertionError("unreachable")
 
@@ -135,7 +137,7 @@ def played(story: Story, ours: str, theirs: str) -> Iterator[tuple[Step, list[st
     left, right = StoryRun(theirs, story), StoryRun(ours, story)
     before: deque[str] = deque(maxlen=REMEMBERED)
     for step in story.steps:
-        expected, got = _answer(left, step), _answer(right, step)
+        expected, got = _answer(left.expect, step), _answer(right.step, step, left.listed)
         if expected[0] == NO_ANSWER:
             return  # it may be gone, or wait for ever; what follows says nothing
         if expected != got and expected[0] != CRASHED:
@@ -146,9 +148,9 @@ def played(story: Story, ours: str, theirs: str) -> Iterator[tuple[Step, list[st
             before.append(f"{expected[0]}: {str(step)[:400]}")
 
 
-def _answer(play: StoryRun, step: Step) -> list[str]:
+def _answer(play: Callable[..., list[str]], *arguments: Any) -> list[str]:
     try:
-        return [line for line in play.step(step) if not line.startswith(CACHED)]
+        return [line for line in play(*arguments) if not line.startswith(CACHED)]
     except (OSError, ValueError, IndexError) as error:
         return [NO_ANSWER, type(error).__name__]
 

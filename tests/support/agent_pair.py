@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,23 @@ def has_root(agent: Agent) -> bool:
     return bool(agent.get("/v1/connect/ca/roots")["ActiveRootID"])
 
 
+def begin_virtual_addresses(agent: Agent) -> None:
+    """Make Lictor assign virtual addresses, which else begins at some time during a comparison."""
+    node = {"Node": "first-in-mesh", "Address": "10.0.0.1"}
+    service = {"Service": "first-in-mesh", "Port": 1, "Connect": {"Native": True}}
+
+    def write(action: str, body: dict[str, Any]) -> None:
+        response = agent.request("PUT", f"/v1/catalog/{action}", json.dumps(body).encode())
+        assert response.status == 200, response.text
+
+    def has_address() -> bool:
+        return "consul-virtual" in agent.request("GET", "/v1/catalog/service/first-in-mesh").text
+
+    write("register", node | {"Service": service})
+    wait_for("a virtual address", has_address)
+    write("deregister", node)
+
+
 def running(
     make: Callable[..., Agent],
     directory: Path,
@@ -73,7 +91,9 @@ def sides(*arguments: str, ready: Callable[[Agent], bool] = knows_itself) -> tup
     @pytest.fixture(scope="module", name="ours")
     def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         directory = tmp_path_factory.mktemp("ours")
-        yield from running(processes.lictor, directory, *arguments, ready=ready)
+        for agent in running(processes.lictor, directory, *arguments, ready=ready):
+            begin_virtual_addresses(agent)
+            yield agent
 
     @pytest.fixture(scope="module", name="theirs")
     def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:

@@ -5,12 +5,9 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from support.todays_consul import as_printed_by_1_8
+
 MASKS = [
-    # the read-only policy of later versions, in a list and in JSON
-    (re.compile(r"builtin/global-read-only:\n(   .*\n)+"), ""),
-    (re.compile(r' +\{\n.*\n +"Name": "builtin/global-read-only",[^}]+\},\n'), ""),
-    (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
-    (re.compile(r", consul-version=[0-9.]+"), ""),  # node metadata of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
     (re.compile(r"((?:Create|Modify|Lock)Index\"?:? *)\d+"), r"\1<n>"),
     (re.compile(r"\w+day, \d\d-\w\w\w-\d\d \d\d:\d\d:\d\d UTC"), "<instant>"),
@@ -30,7 +27,7 @@ class Outcome:
 
 
 def masked(text: bytes) -> str:
-    shown = text.decode(errors="surrogateescape")
+    shown = as_printed_by_1_8(text.decode(errors="surrogateescape"))
     for pattern, replacement in MASKS:
         shown = pattern.sub(replacement, shown)
     # the help is in each one's own words

@@ -3,7 +3,7 @@
 A story is a list of steps played to both agents in order. What an agent makes up (ids, indexes,
 instants, hashes) is numbered in order of appearance, for each agent by itself: two answers are
 equal when they use equal things in equal places. Of an error, only the phrases that clients match
-are compared.
+are compared. Where ``todays_consul.py`` lists a case, its answer replaces that of 1.8.7.
 
 This module knows nothing of either agent but its base URL; stories are data.
 """
@@ -23,7 +23,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from support.error_wording import gist, without_wording
-from support.newer_fields import NEWER_HEADERS, as_in_1_8
+from support.todays_consul import NEWER_HEADERS, Answer, as_in_1_8, expected
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.IGNORECASE)
 INSTANT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
@@ -39,6 +39,8 @@ OWN_NODE = "n1"
 
 UNORDERED = {"Date", "Content-Length", "Transfer-Encoding", "Connection"}
 """Headers that are not compared, because framing may differ."""
+
+TOKEN_HEADERS = {"X-Consul-Token", "Authorization"}
 
 TIMEOUT = 20.0
 
@@ -246,19 +248,45 @@ class StoryRun:
     def __init__(self, base_url: str, story: Story) -> None:
         self.base_url = base_url
         self._masks = Masks(free_indexes=bool(story.free_indexes))
+        self.listed: Answer | None = None
+        """The answer that the table of differences has for the last step of :meth:`expect`."""
 
-    def step(self, step: Step) -> list[str]:
-        """Play ``step`` and return the comparable answer."""
-        kept = self._masks.kept
+    def expect(self, step: Step) -> list[str]:
+        """Play ``step`` to Consul 1.8.7, and return today's Consul's comparable answer."""
+        sent = self._filled(step)
+
+        def send(method: str, path: str, body: bytes | None) -> Received:
+            if (method, path) == (sent.method, sent.path):
+                return ask(self.base_url, sent)
+            tokens = {name: text for name, text in sent.headers.items() if name in TOKEN_HEADERS}
+            return ask(self.base_url, Step(method, path, body, tokens))
+
+        answer = expected(sent.method, sent.path, sent.body, send)
+        self.listed = answer if isinstance(answer, Answer) else None
+        if isinstance(answer, Answer):
+            self._keep(step, Received(answer.status, (), b""))
+            return _listed_lines(answer)
+        self._keep(step, answer)
+        return shown(answer, self._masks, with_body=not step.differs)
+
+    def step(self, step: Step, listed: Answer | None = None) -> list[str]:
+        """Play ``step``, and return the comparable answer, which may be the ``listed`` one."""
+        received = ask(self.base_url, self._filled(step))
+        self._keep(step, received)
+        if listed and listed.matches(received):
+            return _listed_lines(listed)
+        return shown(received, self._masks, with_body=not step.differs)
+
+    def _filled(self, step: Step) -> Step:
         path, body, headers = step.path, step.body, step.headers
-        for name, value in kept.items():
+        for name, value in self._masks.kept.items():
             path = path.replace(f"{{{name}}}", value)
             headers = {key: text.replace(f"{{{name}}}", value) for key, text in headers.items()}
             body = body.replace(f"{{{name}}}".encode(), value.encode()) if body else body
-        received = ask(
-            self.base_url,
-            Step(step.method, path, body, headers),
-        )
+        return Step(step.method, path, body, headers)
+
+    def _keep(self, step: Step, received: Received) -> None:
+        kept = self._masks.kept
         if step.keep.startswith("@"):
             kept[step.keep[1:]] = dict(received.headers).get("X-Consul-Index", "none")
         elif step.keep:
@@ -266,7 +294,10 @@ class StoryRun:
                 kept[step.keep] = json.loads(received.body)["ID"]
             except (ValueError, KeyError, TypeError):
                 kept[step.keep] = "nothing-was-kept"
-        return shown(received, self._masks, with_body=not step.differs)
+
+
+def _listed_lines(answer: Answer) -> list[str]:
+    return [f"status {answer.status}", f"as listed for today's Consul: {answer.pattern}"]
 
 
 def differences(story: Story, ours: str, theirs: str) -> list[str]:
@@ -278,8 +309,8 @@ def differences(story: Story, ours: str, theirs: str) -> list[str]:
         if has_fired and step.path.startswith("/v1/event/list"):
             time.sleep(0.5)  # Consul delivers an event after its response, or never if filtered
         has_fired = step.path.startswith("/v1/event/fire/")
-        expected, got = left.step(step), right.step(step)
-        if expected != got:
+        wanted, got = left.expect(step), right.step(step, left.listed)
+        if wanted != got:
             found.append(f"--- {step}")
-            found += difflib.unified_diff(expected, got, "theirs", "ours", n=1, lineterm="")
+            found += difflib.unified_diff(wanted, got, "theirs", "ours", n=1, lineterm="")
     return found

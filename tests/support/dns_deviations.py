@@ -4,18 +4,20 @@ Each rule names the questions that it covers and what our reply must then be.
 """
 
 import re
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from struct import unpack_from
 
 from lictor.dns.codec.names import from_text, texts
 from lictor.dns.codec.wire import read_name
 from support.dns.random_queries import summarize
+from support.todays_consul import is_virtual_name
 
 A, NS, CNAME, SOA, TXT, AAAA, SRV, OPT, DS, IXFR, ANY = 1, 2, 5, 6, 16, 28, 33, 41, 43, 251, 255
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
 
 KIND = "(service|node|connect|ingress|virtual|query|addr)"
 DOMAIN = r"(consul|corp\.example|test\.example)"
+VIRTUAL = ip_network("240.0.0.0/4")
 TAGGED = ip_address("2001:db8::88").reverse_pointer
 """The reverse name of an address that the fixture has only as a tagged one."""
 NON_TERMINAL = re.compile(
@@ -108,6 +110,8 @@ def _in_zone(name, text, qtype, theirs, ours):
         return ours.is_negative
     if theirs.rcode != NXDOMAIN:  # no SOA, or SERVFAIL for a service without a name
         return not theirs.answers and not theirs.authority and ours.is_negative
+    if is_virtual_name(text) and ours.rcode == NOERROR:
+        return all(ip_address(it[4]) in VIRTUAL for it in ours.answers if it[1] == A)
     is_registered = re.fullmatch(rf"_srv\.(dc1\.)?{DOMAIN}", text)  # a service of that name
     if NON_TERMINAL.fullmatch(text) and not is_registered:
         return ours.rcode == NOERROR and (ours.is_negative or qtype == ANY)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +32,10 @@ from support.cases.acl_matrix import (
 )
 from support.differential import ADDRESS, INSTANT, OWN_NODE, UUID
 from support.error_wording import gist, without_wording
-from support.newer_fields import as_in_1_8
 from support.polling import attempts, wait_for
 from support.processes import Agent, Response
 from support.soak import ALL_CASES
+from support.todays_consul import Answer, as_in_1_8, expected
 
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 
@@ -87,13 +88,18 @@ class Side:
         made_session = self.ask("PUT", "/v1/session/create", b'{"Checks": []}')
         self.ids["session"] = made_session.json()["ID"]
 
-    def replies(self, number: int, method: str, path: str, body: bytes) -> dict[str, object]:
-        """What the bearers are answered whose turn it is at request ``number``."""
-        return {
-            who: _replies(self.ask(method, path, body, secret), path)
-            for position, (who, secret) in enumerate(SECRETS.items())
-            if (position + number) % THIRDS == 0 and (who, method, path) not in OTHERWISE
-        }
+    def expected(self, method: str, path: str, body: bytes, secret: str) -> Response | Answer:
+        """What today's Consul answers, if this side is 1.8.7."""
+        return expected(method, path, body, partial(self.ask, secret=secret))
+
+
+def _bearers(number: int, method: str, path: str) -> dict[str, str]:
+    """The secrets of the bearers whose turn it is at request ``number``."""
+    return {
+        who: secret
+        for position, (who, secret) in enumerate(SECRETS.items())
+        if (position + number) % THIRDS == 0 and (who, method, path) not in OTHERWISE
+    }
 
 
 def _replies(answer: Response, path: str) -> object:
@@ -205,13 +211,16 @@ def test_every_token_has_the_same_access_as_in_consul(
         for number, (method, path, body) in enumerate(requests):
             if client and path in OF_SERVERS:
                 continue
-            expected, got = (side.replies(number, method, path, body) for side in (theirs, ours))
-            found += [
-                f"{method} {path} {body[:150]!r} {who}: {got[who]}, not {expected[who]}"
-                for who in expected
-                if expected[who] != got[who]
-                and not _is_hidden(policy, who, f"{method} {path}{body.decode()}", got[who])
-            ]
+            for who, secret in _bearers(number, method, path).items():
+                wanted = theirs.expected(method, path, body, secret)
+                response = ours.ask(method, path, body, secret)
+                got = _replies(response, path)
+                if isinstance(wanted, Answer):
+                    is_same = wanted.matches(response)
+                else:
+                    is_same = got == (wanted := _replies(wanted, path))
+                if not (is_same or _is_hidden(policy, who, f"{method} {path}{body.decode()}", got)):
+                    found.append(f"{method} {path} {body[:150]!r} {who}: {got}, not {wanted}")
             if method != "GET" and path.startswith(MADE_ANEW):
                 for side in (theirs, ours):
                     side.fill()

@@ -10,15 +10,17 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from difflib import ndiff
+from functools import partial
 from pprint import pformat
 from typing import Any
 
 import pytest
 from support.error_wording import gist, without_wording
 from support.memory_server import MemoryAgent
-from support.newer_fields import as_in_1_8
 from support.polling import SECONDS, eventually
 from support.processes import Agent as Process
+from support.processes import Response
+from support.todays_consul import Answer, as_in_1_8, expected
 
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.identity import AgentIdentity
@@ -246,8 +248,15 @@ class AgentPair:
         }
 
     async def same(self, method: str, path: str, body: Any = None) -> None:
-        answers = await self.ask(method, path, body)
-        assert not _difference(answers), (method, path, body)
+        sent = None if body is None else json.dumps(body).encode()
+        to_consul = partial(_send, self._addresses["theirs"])
+        theirs = await asyncio.to_thread(expected, method, path, sent, to_consul)
+        ours = await asyncio.to_thread(_send, self._addresses["ours"], method, path, sent)
+        if isinstance(theirs, Answer):
+            assert theirs.matches(ours), (method, path, body)
+        else:
+            answers = {"ours": _comparable(ours), "theirs": _comparable(theirs)}
+            assert not _difference(answers), (method, path, body)
 
     async def settled(self, path: str) -> None:
         """The answers become the same soon: changes reach a catalog in the background."""
@@ -292,14 +301,23 @@ def _difference(answers: dict[str, tuple[int, Any]]) -> list[str]:
     return [line for line in ndiff(*shown) if line[0] in "+-"]
 
 
-def _ask(address: tuple[str, int], method: str, path: str, body: Any) -> tuple[int, Any]:
+def _send(address: tuple[str, int], method: str, path: str, body: bytes | None) -> Response:
     connection = http.client.HTTPConnection(*address, timeout=SECONDS)
     try:
-        connection.request(method, path, None if body is None else json.dumps(body))
+        connection.request(method, path, body)
         response = connection.getresponse()
-        text = response.read().decode()
+        return Response(response.status, {}, response.read())
     finally:
         connection.close()
+
+
+def _ask(address: tuple[str, int], method: str, path: str, body: Any) -> tuple[int, Any]:
+    sent = None if body is None else json.dumps(body).encode()
+    return _comparable(_send(address, method, path, sent))
+
+
+def _comparable(response: Response) -> tuple[int, Any]:
+    text = response.text
     if not text.startswith(("{", "[")):
         return response.status, gist(text) if response.status >= 400 else text
     text = json.dumps(without_wording(as_in_1_8(json.loads(text))))

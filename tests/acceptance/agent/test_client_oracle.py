@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support import processes
-from support.agent_pair import running
+from support.agent_pair import begin_virtual_addresses, running
 from support.cases import http_cases_query, http_cases_txn, http_cases_ui
 from support.cases.http_cases import STORIES as CORE_STORIES
 from support.differential import Story, differences
@@ -64,6 +64,8 @@ def client(make: Callable[..., Agent], directory: Path) -> Iterator[Agent]:
         flags = ("-server=false", "-bootstrap-expect=0", join)
         started = running(make, directory / "client", *flags, ready=knows_both)
         agent = next(started)
+        if make is processes.lictor:
+            begin_virtual_addresses(agent)
         yield agent
         agent.kill()  # it would take ten seconds to leave
     finally:

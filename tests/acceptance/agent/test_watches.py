@@ -12,9 +12,9 @@ import pytest
 from support import processes
 from support.agent_pair import wait_for_own_metadata
 from support.differential import OWN_NODE, Masks
-from support.newer_fields import as_in_1_8
 from support.polling import attempts, wait_for
 from support.processes import Agent
+from support.todays_consul import as_in_1_8
 
 pytestmark = pytest.mark.slow
 

@@ -18,6 +18,7 @@ import pytest
 from support import consul_server, processes
 from support.cli_output import Outcome, masked, shown, verdict
 from support.polling import wait_for
+from support.todays_consul import listed
 
 from lictor.cli.main import run
 from lictor.client import Client
@@ -72,7 +73,10 @@ def theirs(words):
 
 @pytest.fixture
 def story(capfdbinary, monkeypatch, tmp_path):
-    """Run lines with both tools. ``!`` marks setup for each tool, ``+`` shared setup."""
+    """Run lines with both tools. ``!`` marks setup for each tool, ``+`` shared setup.
+
+    A comment at the end of a line names the case of ``todays_consul.py`` in which Lictor fails.
+    """
     monkeypatch.chdir(tmp_path)
 
     def ours(words):
@@ -86,8 +90,12 @@ def story(capfdbinary, monkeypatch, tmp_path):
 
     def play(text, elsewhere=None):
         lines = [line.strip() for line in text.strip().splitlines() if line.strip()]
-        words = [shlex.split(line.lstrip("!+")) for line in lines]
+        commands, _, cases = zip(*(line.partition("  # ") for line in lines), strict=True)
+        words = [shlex.split(command.lstrip("!+")) for command in commands]
         expected = [theirs(one) for one in words]
+        for position, case in enumerate(cases):
+            if case and elsewhere:
+                expected[position] = Outcome(1, "", f"<message> {listed(case).today.status}\n")
         got = []
         with monkeypatch.context() as there:
             for name, value in (elsewhere or {}).items():

@@ -79,13 +79,13 @@ def test_acl_policies(play_guarded, tmp_path):
         acl policy read -name=p1 -format=json
         acl policy read -name=nope
         acl policy read -id=zz
-        acl policy read -id={ID}00
+        acl policy read -id={ID}00  # read an unknown policy
         acl policy read -id=00000000-0000-0000-0000-000000000001
         acl policy read -http-addr=127.0.0.1:1 -id=p1
         acl policy update
         acl policy update -name=p1
         acl policy update -id=zz
-        acl policy update -id={ID}00
+        acl policy update -id={ID}00  # read an unknown policy
         acl policy update -name=p1 -description=new
         acl policy update -name=p1 -no-merge
         acl policy update -name=p1 -rules=@r.hcl -valid-datacenter=dc1 -format=json
@@ -93,7 +93,7 @@ def test_acl_policies(play_guarded, tmp_path):
         acl policy delete -name=p3
         acl policy delete -name=p3
         acl policy delete -id=zz
-        acl policy delete -id={ID}00
+        acl policy delete -id={ID}00  # delete an unknown ACL record
         acl policy delete -http-addr=127.0.0.1:1 -id={ID}00
         acl policy delete -name=p1
         acl policy delete -name=p2
@@ -203,7 +203,7 @@ def test_acl_tokens(play_guarded):
         acl token delete
         acl token delete -id=zz
         acl token delete -id=11111111
-        acl token delete -id={ID}56
+        acl token delete -id={ID}56  # delete an unknown ACL record
         acl token delete -id=anonymous
         acl token delete -http-addr=127.0.0.1:1 -id={ID}56
         !acl policy delete -name=p1
@@ -285,11 +285,11 @@ def test_acl_methods_and_binding_rules(play_guarded, tmp_path):
         acl binding-rule update -id={ID}00
         acl binding-rule delete
         acl binding-rule delete -id=zz
-        acl binding-rule delete -id={ID}00
+        acl binding-rule delete -id={ID}00  # delete an unknown ACL record
         acl binding-rule delete -http-addr=127.0.0.1:1 -id={ID}00
         acl auth-method delete
         acl auth-method delete -name=j1
-        acl auth-method delete -name=j1
+        acl auth-method delete -name=j1  # delete an unknown ACL record
         acl auth-method delete -http-addr=127.0.0.1:1 -name=x
         login
         login -method=x

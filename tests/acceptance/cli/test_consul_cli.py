@@ -18,6 +18,7 @@ from support.cli_output import verdict
 from support.differential import OWN_NODE
 from support.polling import attempts, wait_for
 from support.processes import Agent
+from support.todays_consul import as_printed_by_1_8
 
 pytestmark = [
     pytest.mark.slow,
@@ -25,9 +26,6 @@ pytestmark = [
 ]
 
 MASKS = [
-    (re.compile(r", consul-version=[0-9.]+"), ""),  # node metadata of later versions
-    (re.compile(r',\s*"consul-version": "[0-9.]+"'), ""),
-    (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
     (re.compile(r"((?:Create|Modify|Lock)(?:Index)?\"?:? *(?:Index: *)?)\d+"), r"\1<n>"),
     (re.compile(r"127\.0\.0\.1:\d+"), "<address>"),
@@ -291,7 +289,7 @@ FILES |= {
 
 def masked(text: bytes) -> str:
     text = re.sub(rb"(Reason: ).*\breason\b.*", rb"\1<the default>", text)
-    shown = text.decode(errors="replace")
+    shown = as_printed_by_1_8(text.decode(errors="replace"))
     for pattern, replacement in MASKS:
         shown = pattern.sub(replacement, shown)
     return re.sub(r" +", " ", shown)  # columns are as wide as the addresses in them

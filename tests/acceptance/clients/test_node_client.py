@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from support.agent_pair import sides
 from support.error_wording import gist, without_wording
-from support.newer_fields import as_in_1_8
 from support.processes import REPOSITORY, Agent
+from support.todays_consul import as_in_1_8, listed
 
 CLIENT = Path(__file__).parent / "node_client"
 INSTALLED = REPOSITORY / ".bench" / "node_client"
@@ -24,6 +24,12 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.needs_npm,
 ]
+
+CHANGED = {
+    "fail what is not there": "update an unknown check",
+    "deregister what is not there": "deregister an unknown service",
+}
+"""The steps that today's Consul answers differently, and their cases in the table."""
 
 ours, theirs = sides()
 
@@ -68,4 +74,9 @@ def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
 def test_node_client_results_match_consul(client, ours, theirs):
     expected = story(client, theirs)
     assert len(expected) > 60
+    for position, (name, _) in enumerate(expected):
+        if name in CHANGED:
+            today = listed(CHANGED[name]).today
+            failure = {"error": gist(today.pattern), "status": today.status}
+            expected[position] = name, json.dumps(failure, separators=(",", ":"))
     assert story(client, ours) == expected

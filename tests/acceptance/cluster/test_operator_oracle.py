@@ -11,9 +11,9 @@ from support.agent_pair import knows_itself, sides
 from support.cases.operator_cases import STORIES
 from support.cli_output import verdict
 from support.differential import Masks, Step, Story, ask, differences
-from support.newer_fields import as_in_1_8
 from support.polling import wait_for
 from support.processes import Agent
+from support.todays_consul import as_in_1_8
 
 pytestmark = pytest.mark.slow
 

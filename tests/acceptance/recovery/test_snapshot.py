@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from support import processes
 from support.agent_pair import sides
-from support.newer_fields import as_in_1_8
 from support.polling import wait_for, wait_for_more
 from support.process_cluster import put
 from support.processes import Agent
+from support.todays_consul import as_in_1_8
 
 from lictor.registry.snapshots.archive import verify
 

@@ -1,6 +1,6 @@
 """Consul's Go client reads back what it wrote: ``python -m soak.go_client``.
 
-It builds the program in this folder, and runs it against an agent with each ``api_compatibility``.
+It builds the program in this folder, and runs it against an agent with ACLs.
 """
 
 import subprocess
@@ -16,15 +16,14 @@ ROOT = "11111111-2222-3333-4444-555555555555"
 ACL = f'acl {{ enabled = true default_policy = "deny" tokens {{ initial_management = "{ROOT}" }} }}'
 
 
-def check(program, directory, compatibility):
+def check(program, directory):
     directory.mkdir()
-    settings = [f"-hcl={ACL}", f'-hcl=api_compatibility = "{compatibility}"']
-    agent = processes.lictor(directory, arguments=settings)
+    agent = processes.lictor(directory, arguments=[f"-hcl={ACL}"])
     agent.launch()
     try:
         url, headers = f"{agent.url}/v1/acl/token/self", {"X-Consul-Token": ROOT}
         wait_for("Lictor", lambda: call(url, headers=headers)[0] == 200, seconds=60)
-        command = [program, agent.address, compatibility]
+        command = [program, agent.address]
         subprocess.run(command, env={"CONSUL_HTTP_TOKEN": ROOT}, check=True, timeout=240)
         assert "Traceback" not in agent.log_path.read_text(), agent.log(lines=40)
     finally:
@@ -36,8 +35,7 @@ def main():
         program = Path(name, "readback")
         build = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", program]
         subprocess.run(build, cwd=Path(__file__).parent, check=True)
-        for compatibility in ("1.8", "1.22"):
-            check(program, Path(name, compatibility), compatibility)
+        check(program, Path(name, "agent"))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 // Command readback writes each kind of object with Consul's client, and compares what it reads.
 //
-// Usage: readback ADDRESS API_COMPATIBILITY, with a management token in CONSUL_HTTP_TOKEN.
+// Usage: readback ADDRESS, with a management token in CONSUL_HTTP_TOKEN.
 package main
 
 import (
@@ -26,7 +26,7 @@ func main() {
 	checkEntries(client.ConfigEntries(), keys)
 	checkACLs(client.ACL(), keys)
 	checkOthers(client)
-	fmt.Printf("api_compatibility %s: %d of %d reads are equal\n", os.Args[2], compared-failed, compared)
+	fmt.Printf("%d of %d reads are equal\n", compared-failed, compared)
 	if failed > 0 {
 		os.Exit(1)
 	}

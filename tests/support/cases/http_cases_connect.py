@@ -172,13 +172,12 @@ def _between(ends: str, action: str = "allow") -> dict[str, Any]:
 
 
 FOREIGN = [
-    ("eng/c-api eng/c-db", "allow"),
-    ("eng/* eng/c-db", "deny"),
-    ("*/* eng/c-db", "deny"),
+    ("*/* */*", "deny"),
     ("*/* c-db", "deny"),
-    ("c-api eng/*", "allow"),
-    ("eng/c-api */*", "deny"),
+    ("c-api */*", "allow"),
     ("*/* *", "deny"),
+    ("eng/c-api eng/c-db", "allow"),
+    ("c-api eng/*", "allow"),
     ("ops/* */*", "allow"),
 ]
 

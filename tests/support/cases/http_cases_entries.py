@@ -889,6 +889,7 @@ GATEWAYS = [
         (
             *map(_put, (*_http("gh"), *_GATEWAYS)),
             _service("gh"),
+            _service("gh-proxy", Kind="connect-proxy", Proxy={"DestinationServiceName": "gh"}),
             _service("gt"),
             _service("gt", ID="native", Connect={"Native": True}),
             _service("gi", Kind="ingress-gateway"),
