@@ -1,5 +1,6 @@
 # As lictor.yml, but the agent also has a fixed address in the network `default`, for containers with `dns:`.
 # So this file gives that network a subnet: see docs/reference/docker.md.
+# It does not use `extends`, which Compose 2.24 refuses with `depends_on`, and misresolves in an included file.
 services:
   lictor:
     image: &image ${LICTOR_IMAGE:-lictor}
@@ -17,6 +18,7 @@ services:
       admin-lictor: {}
       default:
         ipv4_address: ${LICTOR_NET:-10.86.0}.2
+    depends_on: [lictor-sync] # which closes the ports even if the agent cannot start
 
   lictor-sync:
     image: *image
@@ -35,7 +37,6 @@ services:
       interval: 5s
       retries: 1
       start_period: 60s
-    depends_on: [lictor]
 
 networks:
   # A published port leads to the first network by name. So no application can read a browser's token.
