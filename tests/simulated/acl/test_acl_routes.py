@@ -180,9 +180,7 @@ def shows_nothing(status, body):
     return status == 200 and is_empty(json.loads(body.replace(b'"Window":60.0', b'"Window":0')))
 
 
-def is_denied(route, status, body):
-    if route.group.name == "keyring":  # with the status of Consul 1.8
-        return status == 500 and b"needs keyring:" in body
+def is_denied(status, body):
     return status == 403 or (status == 409 and b"Permission denied" in body)
 
 
@@ -227,7 +225,7 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
             assert json.loads(body)["Nodes"] == []
             continue
         is_filtered = route.method == "GET" and shows_nothing(status, body)
-        if not is_denied(route, status, body) and not is_filtered:
+        if not is_denied(status, body) and not is_filtered:
             wrong.append(f"{label} answered {status} {body[:100]}")
         if route.path.startswith("/v1/query/"):  # knowing the id of a query is a permission
             continue
@@ -258,7 +256,7 @@ async def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(
         status, body = await request(cluster, token, route, ids, exists=True, at="s0")
         is_write = route.acl.endswith(":write") and route.path != "/v1/txn"
         leaks = any(secret.encode() in body for secret in (ROOT, GOSSIP_KEY))
-        if leaks or (is_write and not is_denied(route, status, body)):
+        if leaks or (is_write and not is_denied(status, body)):
             wrong.append(f"{route.method} {route.path} answered {status} {body[:100]}")
     assert not wrong, "\n".join(wrong)
     _, shown = await cluster.request("s0", "GET", "/debug/pprof/cmdline", token=token)

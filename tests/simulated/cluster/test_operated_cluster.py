@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import platform
 from contextlib import asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
@@ -527,7 +528,8 @@ async def test_every_server_reports_its_status_and_the_leader_their_health(clust
     raft = cluster.agents[leader].server.raft
     for name in cluster.agents:
         found = await cluster.get(name, "/v1/agent/metrics")
-        gauges = {each["Name"]: each["Value"] for each in found["Gauges"]}
+        host = f".{platform.node()}."
+        gauges = {each["Name"].replace(host, ".", 1): each["Value"] for each in found["Gauges"]}
         assert gauges["consul.raft.applied_index"] == raft.applied_index
         assert gauges["consul.raft.last_index"] == raft.last_index
         assert gauges["lictor_raft_term"] == raft.term

@@ -204,7 +204,7 @@ async def test_a_local_token_that_can_find_nothing_elsewhere_is_named_in_the_log
     made = await make(cluster, "far", "token", Local=True, Policies=[{"Name": "global-management"}])
     with capture_logs() as logs:
         for _ in range(3):
-            await cluster.get("far", "/v1/health/connect/api?dc=dc1", token=made["SecretID"])
+            await cluster.get("far", "/v1/lictor/health/connect/api?dc=dc1", token=made["SecretID"])
     warnings = [each for each in logs if each["log_level"] == "warning"]
     assert [each["accessor"] for each in warnings] == [made["AccessorID"]]
 

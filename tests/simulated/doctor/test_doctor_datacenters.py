@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 
 import pytest
 from support.polling import eventually
@@ -43,8 +44,13 @@ async def finds(cluster, *codes, **options):
 
 
 async def gauges(cluster, at, token=""):
+    """By name, without the host's, and labels."""
     found = await cluster.call(at, "GET", "/v1/agent/metrics", token=token)
-    return {(it["Name"], *sorted(it["Labels"].values())): it["Value"] for it in found["Gauges"]}
+    host = f".{platform.node()}."
+    return {
+        (it["Name"].replace(host, ".", 1), *sorted(it["Labels"].values())): it["Value"]
+        for it in found["Gauges"]
+    }
 
 
 async def write(cluster, kind, name, at="s0", **fields):
