@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
-from urllib.parse import parse_qs, unquote, urlsplit
+from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from support.error_wording import without_denial_details
 
@@ -112,7 +112,7 @@ def _lacks_service(request: Request) -> bool:
 
 
 def _lacks_check(request: Request) -> bool:
-    check_id = unquote(request.path.split("/", 5)[5])
+    check_id = request.path.split("/", 5)[5]
     if check_id in {"serfHealth", "_node_maintenance"}:  # Lictor always knows these reserved IDs
         return False
     checks = request.read("/v1/agent/checks")
@@ -362,11 +362,12 @@ def expected(
 ) -> R | Answer:
     """The response of 1.8.7, to which ``send`` sends, or today's answer if a row lists the case."""
     url = urlsplit(target)
-    request = Request(url.path, parse_qs(url.query), body or b"", lambda to: send("GET", to, None))
+    path, query = unquote(url.path), parse_qs(url.query)
+    if "//" in path or query.get("dc", ["dc1"])[0] != "dc1":  # redirected, or not served here
+        return send(method, target, body)
+    request = Request(path, query, body or b"", lambda other: send("GET", quote(other), None))
     rows = [
-        row
-        for row in _STATUSES
-        if re.match(row.route, f"{method} {url.path}") and row.applies(request)
+        row for row in _STATUSES if re.match(row.route, f"{method} {path}") and row.applies(request)
     ]
     if refused := next((row for row in rows if not row.is_sent), None):
         return refused.today

@@ -358,19 +358,19 @@ def rules_shown(agent: Agent) -> dict[str, Any]:
         "queries": agent.get("/v1/query"),
         "autopilot": agent.get("/v1/operator/autopilot/configuration"),
         "places": [row for row in agent.get("/v1/coordinate/nodes") if row["Node"] == "outside-1"],
-        **{kind: as_in_1_8(agent.get(f"/v1/config/{kind}")) for kind in kinds},
+        **{kind: agent.get(f"/v1/config/{kind}") for kind in kinds},
     }
 
 
 def test_a_snapshot_of_a_real_consul_is_restored(ours, theirs):
     fill_more(theirs)
     rule(theirs)
-    expected = shown(theirs) | rules_shown(theirs)
+    expected = as_in_1_8(shown(theirs) | rules_shown(theirs))
     archive = theirs.request("GET", "/v1/snapshot").body
     answer = ours.request("PUT", "/v1/snapshot", archive)
     assert (answer.status, answer.text) == (200, "")
     assert "x-lictor-left-out" not in answer.headers
-    found = shown(ours) | rules_shown(ours)
+    found = as_in_1_8(shown(ours) | rules_shown(ours))
     for name, value in expected.items():
         assert without_hashes(found[name]) == without_hashes(value)
 
