@@ -231,7 +231,7 @@ async def test_replacing_checks_removes_those_not_named():
         (lambda a: a.service("nope"), NotFound, '"nope"'),
         (
             lambda a: a.register_check(check(Name="c", ServiceID="nope", **ttl(9))),
-            Refused,
+            NotFound,
             'ServiceID "nope" does not exist',
         ),
     ],

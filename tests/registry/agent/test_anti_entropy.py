@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 import pytest
 
-from lictor.registry.errors import Refused
+from lictor.registry.errors import NotFound, Refused
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.records import CRITICAL
 
@@ -131,7 +131,7 @@ async def test_changes_during_a_sync_reach_the_catalog_without_a_full_sync(seed)
                 lambda: agent.register_check(probe),
                 lambda: agent.update_ttl(id_, rng.choice(["passing", "warning"]), ""),
             ] * 2 + [lambda: agent.deregister_service(name), lambda: agent.deregister_check(id_)]
-            with suppress(Refused):  # its service or check does not exist
+            with suppress(NotFound, Refused):  # its service or check does not exist
                 await rng.choice(actions)()
 
         for _ in range(5):
