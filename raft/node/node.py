@@ -461,7 +461,7 @@ class Node:
     def refusal(self, member: int, cluster_id: int) -> str:
         """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not.
 
-        A member has no ID while it has no state or lags, or if it is of an older format version.
+        A member has no ID while it has no state or lags, or if its data is from before format 4.
         """
         ours = self.cluster_id
         if not ours:

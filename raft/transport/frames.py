@@ -108,7 +108,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The cluster of the member that opened the stream. It follows the handshake of version 2."""
+    """The cluster of the member that opened the stream. It follows the handshake."""
 
     cluster_id: Annotated[int, msgspec.Meta(ge=0)]
 

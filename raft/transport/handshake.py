@@ -30,6 +30,7 @@ Invariants
 from __future__ import annotations
 
 import hmac
+import re
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, NamedTuple, Protocol
@@ -66,6 +67,14 @@ NOT_MOVED: Final = "this member has not moved"
 OTHER_CLUSTER: Final = "another cluster"
 OTHER_MEMBER: Final = "this address belongs to another member"
 NO_SERVER_KEY: Final = "the peer does not have this cluster's server key"
+OUTDATED: Final = (
+    "an agent of Lictor 0.5.0 or earlier does not work with one after 0.6.0: upgrade every agent "
+    "to 0.6.0 first, or stop all agents and start the new release on their data"
+)
+"""The refusal of a peer from before the last release. Both sides log it, so it fits NAME_LIMIT."""
+
+_PEERS_NEWEST: Final = re.compile(r"it speaks .*, this side speaks .* (\d{1,10})")
+"""How every release refuses a peer with which it has no version in common."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -96,7 +105,7 @@ class Versions(NamedTuple):
         return f"versions {self.oldest} to {self.newest}"
 
 
-RAFT_VERSIONS: Final = Versions(1, 2)
+RAFT_VERSIONS: Final = Versions(2, 2)
 """The versions of this release. A new one is supported one release before it may be required."""
 
 
@@ -118,6 +127,9 @@ class Handshake:
     that sends another one is refused; 0 stands for an ID that is not known. ``address`` gives
     the sender's address for such streams. ``server_key`` gives the secrets of the server key, and
     ``is_exempt`` tells whether a member need not prove it.
+
+    ``is_outdated`` tells whether a member is known to run a release before the last one. The
+    version does not show that where several releases speak the same one.
     """
 
     def __init__(
@@ -134,7 +146,9 @@ class Handshake:
         address: Callable[[], str] = str,
         server_key: Callable[[], Sequence[str]] = lambda: ("",),
         is_exempt: Callable[[int], bool] = lambda _: False,
+        is_outdated: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        self.is_outdated = is_outdated
         self.server_key = server_key
         self.is_exempt = is_exempt
         self._address = address
@@ -179,9 +193,6 @@ class Handshake:
         ]
         return any(found)
 
-    believes = verifies
-    """The released name of :meth:`verifies`."""
-
     def key_nonce(self) -> bytes:
         """A unique nonce from the rng, whose state is hidden by the server key."""
         secret = "".join(self.server_key()).encode()
@@ -223,9 +234,7 @@ class OutboundHandshake:
         """
         handshake = self._handshake
         if isinstance(control, Refused):
-            reason = Reason.CLUSTER if control.reason == OTHER_CLUSTER_ID else Reason.NOT_READY
-            reason = Reason.WRONG_IDENTITY if control.reason.startswith(NOT_MOVED) else reason
-            raise Rejected(reason, f"refused: {control.reason[:NAME_LIMIT]}")
+            raise _rejection(control.reason[:NAME_LIMIT], handshake.versions)
         if isinstance(control, Challenge) and not self._verified:
             if handshake.keys is None:
                 raise Rejected(Reason.KEY, "the peer requires a gossip key")
@@ -242,6 +251,8 @@ class OutboundHandshake:
             return KeyProof(nonce, handshake.key_proofs(OPENS, self.hello, self._key_nonces))
         if isinstance(control, Welcome):
             self._require_gossip_key()
+            if handshake.is_outdated(self.hello.to):
+                raise Rejected(Reason.VERSION, OUTDATED)
             proofs = control.proofs if isinstance(control, KeyWelcome) and self._key_nonces else ()
             if not handshake.is_exempt(self.hello.to):
                 handshake.require_key(proofs, ACCEPTS, self.hello, self._key_nonces)
@@ -341,6 +352,8 @@ class InboundHandshake:
         """The version to speak; raises Rejected if the peer wants another member or cluster."""
         ours = self._handshake.versions
         theirs = Versions(hello.oldest, hello.newest)
+        if theirs.newest < ours.oldest or self._handshake.is_outdated(hello.sender):
+            raise Rejected(Reason.VERSION, OUTDATED)
         version = ours.common(theirs)
         if version is None:
             raise Rejected(Reason.VERSION, f"it speaks {theirs}, this side speaks {ours}")
@@ -348,6 +361,16 @@ class InboundHandshake:
             raise Rejected(Reason.MEMBER, OTHER_MEMBER)
         self.check_cluster()
         return version
+
+
+def _rejection(refusal: str, ours: Versions) -> Rejected:
+    """The error for a peer's ``refusal``. An outdated peer does not know what to advise."""
+    newest = _PEERS_NEWEST.fullmatch(refusal)
+    if newest and int(newest[1]) < ours.oldest:
+        return Rejected(Reason.VERSION, OUTDATED)
+    reason = Reason.CLUSTER if refusal == OTHER_CLUSTER_ID else Reason.NOT_READY
+    reason = Reason.WRONG_IDENTITY if refusal.startswith(NOT_MOVED) else reason
+    return Rejected(reason, f"refused: {refusal}")
 
 
 def _check_nonce(nonce: bytes) -> None:

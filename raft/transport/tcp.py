@@ -8,7 +8,7 @@ Invariants
         of the newer is stepped.
     T2  Messages that cannot be sent are dropped, except votes and the newest append and heartbeat.
     T3  A peer's cluster ID is checked with every batch of messages, not once: the receiver may
-        have had none when the stream began.
+        have had none when the stream began. So is its release, which may become known later.
     T4  All streams with a peer belong to one address of it; ``moves.py`` decides which.
 """
 
@@ -42,7 +42,7 @@ from .frames import (
     decode_control,
     message_frame,
 )
-from .handshake import Handshake, Rejected
+from .handshake import OUTDATED, Handshake, Rejected
 from .interfaces import ClusterMember, ConfiguredMember, Receiver
 from .moves import IS_CLONE, Moves
 from .send_queue import SendQueue
@@ -321,7 +321,7 @@ class PeerTransport:
         except OSError:
             return None
         self._moves.note_welcome(peer)
-        if opening.version > 1 and self._member is not None:
+        if self._member is not None:
             stream.send(control_frame(Identity(self._member.cluster_id)))
         return stream
 
@@ -344,7 +344,7 @@ class PeerTransport:
                 else:
                     self._on_control(stream, decode_control(kind, payload))
             if messages and self._receiver is not None:
-                self._check_cluster(stream.peer, stream.cluster_id)
+                self._check_peer(stream.peer, stream.cluster_id)
                 if not (self._moves.refused_by and self.is_shut_out):
                     self._receiver.step(messages)
         except MalformedMessage as error:
@@ -352,8 +352,12 @@ class PeerTransport:
         except Rejected as error:
             stream.refuse(error)
 
-    def _check_cluster(self, peer: int, cluster_id: int) -> None:
-        """Reject ``peer`` if it is of another cluster (T3)."""
+    def _check_peer(self, peer: int, cluster_id: int) -> None:
+        """Reject ``peer`` if it is outdated, or of another cluster (T3)."""
+        if self._handshake.is_outdated(peer):
+            if (link := self._links.pop(peer, None)) is not None:
+                link.end()
+            raise Rejected(Reason.VERSION, OUTDATED)
         member = self._member
         if member is not None and (refusal := member.refusal(peer, cluster_id)):
             raise Rejected(Reason.CLUSTER, refusal)
@@ -379,8 +383,6 @@ class PeerTransport:
             stream.send(control_frame(Refused(OWN_ADDRESS) if is_own else answer))
             stream.close()
             return
-        if answer.version == 1:  # it will name no cluster, and backs off only if refused now
-            self._check_cluster(hello.sender, 0)
         stream.check_address(hello.address)
         held = receiver.address_of(hello.sender)
         if held and hello.address not in ("", held):
@@ -451,7 +453,7 @@ class PeerTransport:
             return
         if not isinstance(control, Fetch):
             raise MalformedMessage(f"unexpected {type(control).__name__}")
-        self._check_cluster(stream.peer, stream.cluster_id)
+        self._check_peer(stream.peer, stream.cluster_id)
         if stream.fetching or stream.queued_bytes > CHUNK_BYTES:
             raise Rejected(Reason.CROWDED, "the previous piece is still being sent")
         stream.fetching = True

@@ -350,7 +350,7 @@ class Cache:
                 entry.notify()
                 self._evict(keep=entry)
             index = max(answer.index, 1)
-            if answer.live:  # an older server's index would not show a change of permissions
+            if answer.live:
                 answer.was_read = False
                 await is_invalidated(answer, clock, until=clock.now() + MAX_WAIT)
                 index = WATCH_INDEX

@@ -528,7 +528,7 @@ class AgentFacade(Agent):
         """``DebugConfig`` of ``/v1/agent/self``: settings, secrets hidden."""
         shown = debug_config(self._config) | {"NodeID": self.identity.node.id}
         if self._config.default_allow and self.servers_default.denies:
-            shown["DefaultIntentionPolicy"] = "deny"  # older proxies take their default from here
+            shown["DefaultIntentionPolicy"] = "deny"  # 0.6.0's proxies read their default here
         return shown
 
     async def join(self, address: str, *, wan: bool) -> None:

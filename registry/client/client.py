@@ -102,7 +102,7 @@ class RemoteServers(WriteAPI):
     ``insists``, even while none is reachable. ``shown`` maps a token to the one that is sent.
     ``limiter`` is charged for each call and read, even a cached one.
     ``may_be_rebuilt``: whether another cluster, which uses the same indexes, may take their place.
-    ``judged``: whether ACLs are enabled; the keyword is part of the released interface.
+    ``judged``: whether ACLs are enabled.
     """
 
     def __init__(
@@ -191,14 +191,6 @@ class RemoteServers(WriteAPI):
         write = Write(command, origin)
         call = write if secret is None else AuthenticatedCall(secret, write)
         return self._failover.begin_at_leader(call)
-
-    def propose_for(
-        self, secret: str, command: AnyCommand, origin: Origin
-    ) -> asyncio.Future[object] | None:
-        """The released spelling of :meth:`propose` with a token."""
-        return self.propose(command, origin, secret)
-
-    do, bearing, manner = execute, with_token, acl_settings  # the released names
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.interface.Backend`."""

@@ -211,8 +211,6 @@ class ServerFailover:
             return None
         datacenter = next((each.datacenter for each in self._servers()), "")
         try:
-            if (await self._callers.connected(address)).version < 2:
-                return None  # an older server cannot relay within its datacenter
             outcome = await self._try(address, Forward(datacenter, cast(ForwardedCall, call)))
         except OSError:
             return None

@@ -62,7 +62,7 @@ class RelayedServers(WriteAPI):
     ) -> None:
         self._local = local
         self._acls_enabled = acls_enabled
-        self.acl_settings = self.manner = local.acl_settings
+        self.acl_settings = local.acl_settings
         self.forwarded_token = local.forwarded_token  # the local server replaces local tokens
         self._datacenter = datacenter
         self._owner = owner
@@ -93,11 +93,6 @@ class RelayedServers(WriteAPI):
 
     def propose(self, command: AnyCommand, origin: Origin, secret: str | None = None) -> None:
         """The remote leader is unknown, so the caller must use :meth:`write`."""
-
-    def propose_for(self, secret: str, command: AnyCommand, origin: Origin) -> None:
-        """The released spelling of :meth:`propose` with a token."""
-
-    do, bearing = execute, with_token  # released names, like ``manner``
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.interface.Backend`."""

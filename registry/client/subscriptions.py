@@ -47,10 +47,8 @@ from lictor.registry.rpc.protocol import (
     Outcome,
     Reading,
     Returned,
-    Subscribe,
     Update,
 )
-from lictor.registry.rpc.versions import SINCE
 from lictor.registry.state.store import State
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.interfaces import Clock
@@ -219,7 +217,6 @@ class Subscriptions:
         if (found := self.find(question)) is not None:
             return found
         if not await self._is_ready(copy, until) and copy.caller is not None:
-            # an older server loses a watch that arrives while it starts
             log.warning("watch not answered", query=copy.kind.__name__)
             copy.caller.unwatch((copy.call_id,))
             self._end(copy, Overloaded(f"{phrases.RPC_CALL_FAILED}the watch was not answered"))
@@ -323,7 +320,7 @@ class Subscriptions:
         copy.caller = copy.arriving = None
         if caller is None:
             return  # attach() starts it
-        copy.lasts = caller.version >= SINCE[Subscribe] and plan_of(copy.question) is not None
+        copy.lasts = plan_of(copy.question) is not None
         make = subscribe_call if copy.lasts else watch_call
         call = make(copy.question, index=copy.known, as_of=copy.as_of)
         if copy.lasts and copy.shared is not None:

@@ -8,7 +8,6 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
@@ -104,9 +103,8 @@ class AgentEndpoint:
             outcome = await within(
                 self._clock, TIMEOUT, self._pool.call(peer.address, call), peer=peer.node
             )
-        except (OSError, RegistryError) as error:
-            is_older = isinstance(error, RegistryError) and error.code is ErrorCode.OLDER_SERVER
-            return (AgentReport(node=peer.node, state="older" if is_older else "unreachable"),)
+        except (OSError, RegistryError):
+            return (AgentReport(node=peer.node, state="unreachable"),)
         if not isinstance(outcome, Returned):
             return (AgentReport(node=peer.node, state="unreachable"),)
         return cast(Agents, result_of(outcome, Agents)).agents

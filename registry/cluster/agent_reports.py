@@ -12,9 +12,8 @@ from msgspec.structs import replace
 from lictor.registry.errors import InvalidRequest, Unavailable
 from lictor.registry.membership.events import MemberChange, MemberEvent
 from lictor.registry.model.agent_health import MAX_REPORT_BYTES, report_interval
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator.agents import AgentReport, ReportAgent
-from lictor.registry.model.server_tags import FORMAT
+from lictor.registry.model.server_tags import is_outdated
 from lictor.runtime.interfaces import Clock
 
 MISSED: Final = 3
@@ -26,7 +25,7 @@ MAX_DETAILED: Final = 64
 
 @dataclass(slots=True)
 class _Client:
-    is_older: bool
+    is_outdated: bool
     joined_at: float
     report: ReportAgent | None = None
     reported_at: float = -inf
@@ -43,13 +42,12 @@ class AgentReports:
     def note(self, event: MemberEvent) -> None:
         """Handle a change of a LAN member."""
         name, tags = event.member.name, event.member.tags
-        version = tags.get(FORMAT, "")
-        is_older = not version.isdecimal() or int(version) < Since.AGENT_REPORTS
+        outdated = is_outdated(tags)
         known = self._clients.get(name)
-        if event.change is MemberChange.UPDATE and (known is None or known.is_older == is_older):
+        if event.change is MemberChange.UPDATE and (known is None or known.is_outdated == outdated):
             return
         if event.change in {MemberChange.JOIN, MemberChange.UPDATE} and tags.get("role") == "node":
-            self._clients[name] = _Client(is_older, self._clock.now())
+            self._clients[name] = _Client(outdated, self._clock.now())
         else:
             self._clients.pop(name, None)
 
@@ -90,7 +88,7 @@ class AgentReports:
         is_denied = client.reported_at < client.denied_at > now - timeout
         if is_denied and age > 1.5 * interval:
             return AgentReport(node=name, state="denied")
-        if client.is_older:
+        if client.is_outdated:
             return AgentReport(node=name, state="older")
         if client.report is not None and age <= timeout:
             check, health = client.report.self_check, client.report.health

@@ -15,7 +15,6 @@ from lictor.raft.membership import Change, ChangeKind, ChangeSet, assigning
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.model.commands.cluster import SetAutopilot
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import ServerStatus
@@ -191,7 +190,7 @@ class AutopilotLoop:
         alive = {it.raft_id: it.name for it in seen if it.status == ALIVE}
         self._epochs = {name: at for name, at in self._epochs.items() if name in alive.values()}
         for member, status in statuses.items():
-            if status.wall and member in alive:
+            if member in alive:
                 self._epochs[alive[member]] = status.wall - self._clock.now()
         stats = {
             member: Stats(each.last_contact, each.last_term, each.last_index, each.storage_fault)
@@ -240,15 +239,14 @@ class AutopilotLoop:
     # -- the cluster ID ----------------------------------------------------------------------------
 
     async def _identify(self, alive: Sequence[ServerInfo], seen: Sequence[ServerMember]) -> bool:
-        """Commit the cluster ID if a voter lacks it, once all can store it; whether it did."""
+        """Commit the cluster ID if a voter lacks it, once gossip knows all; whether it did."""
         raft = self._server.raft
         configuration = raft.configuration
         voters = [each for each in alive if each.raft_id in configuration.all_voters]
         lacking = {each.raft_id for each in voters if not each.cluster_id} - self._identified
         if configuration.cluster_id and not lacking:
             return False
-        able = {each.raft_id for each in seen if each.format_version >= Since.CLUSTER_ID}
-        if not able.issuperset(configuration.members):
+        if not {each.raft_id for each in seen}.issuperset(configuration.members):
             return False
         advertised = next(filter(None, (each.cluster_id for each in voters)), 0)
         cluster_id = raft.cluster_id or advertised or self._rng.getrandbits(63) or 1

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, identified
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import ServerStatus
 
@@ -26,8 +25,7 @@ class BootstrapPeers(msgspec.Struct, frozen=True):
             addresses=tuple((server.raft_id, server.rpc_address) for server in self.servers),
             names=tuple((each.raft_id, each.node_id) for each in self.servers if each.node_id),
         )
-        can_identify = all(each.format_version >= Since.CLUSTER_ID for each in self.servers)
-        return identified(configuration) if can_identify else configuration
+        return identified(configuration)
 
     @property
     def ids(self) -> list[int]:
@@ -86,8 +84,8 @@ def foreign_reason(configuration: Configuration, status: ServerStatus) -> str:
     """Why a server without this cluster's ID may not be added; empty if it may.
 
     It may be new, or have been removed before it learned the ID. Then the members that it knows
-    are mostly ours, and it follows no other leader. To know some is no proof: a leader of an older
-    version adds whatever server it meets.
+    are mostly ours, and it follows no other leader. To know some is no proof: data from before
+    format 4 can name any server that a leader has met.
     """
     if not status.members:
         return ""

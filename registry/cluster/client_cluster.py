@@ -7,6 +7,7 @@ from typing import Final
 
 from typing_extensions import override
 
+from lictor.raft.transport.handshake import OUTDATED
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.events import (
     MemberEvent,
@@ -45,7 +46,7 @@ class ClientCluster(Cluster):
         if self._pool.may_be_clone:
             return IS_ELSEWHERE
         if not self.servers():
-            return "it knows no server"
+            return OUTDATED if self.identity.outdated_servers() else "it knows no server"
         return "" if self._pool.is_reached else "the other agents do not reach it by gossip"
 
     @override

@@ -316,6 +316,6 @@ class Cluster(ABC):
         self._pool.user_event(name, payload, coalesce=False)
 
     def _info(self, member: PoolMember) -> ServerInfo | None:
-        """``member`` as a server of this cluster; ``None`` if it is none."""
+        """``member`` as a server of this cluster; ``None`` if it is none, or is outdated."""
         info = server_info(member.name, member.address, member.tags)
-        return None if info is None or self.identity.excludes(member) else info
+        return None if info is None or info.is_outdated or self.identity.excludes(member) else info

@@ -140,7 +140,7 @@ class ServerHostRecords:
         try:
             claimed = ip_address(address.rpartition(":")[0].strip("[]"))
         except ValueError:
-            return ""  # an older agent sends none
+            return ""  # an agent without a host key sends none
         return "" if claimed == ip_address(member.address) else member.address
 
     def log_copy(self, host: Host, *, original: str, copy: str) -> None:

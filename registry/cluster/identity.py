@@ -2,7 +2,10 @@
 
 A server's cluster ID is in its Raft configuration. A client agent takes that of the first servers
 it meets, and stores it (``affiliation.py``). Both advertise it in gossip and in the RPC handshake.
-An agent without an ID is new, or of a cluster that is not upgraded yet, and is foreign to none.
+An agent without an ID is new, and is foreign to none.
+
+A server of a release before the last one is outdated. It stays in the gossip pool, where operators
+see it, but no agent works with it.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from typing import Final
 
 import structlog
 
+from lictor.raft.transport.handshake import OUTDATED
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
 from lictor.registry.model.server_tags import (
     CLUSTER_ID,
@@ -59,6 +63,8 @@ class ClusterIdentity:
         self._servers: dict[str, Member] = {}
         """The live servers in the pool."""
         self._alive: dict[str, Member] = {}
+        self._outdated: dict[str, ServerInfo] = {}
+        """The outdated servers in the pool by name, also the failed ones."""
         self._foreign: LRUMap[str, tuple[float, str]] = LRUMap(MAX_FOREIGN)
 
     @property
@@ -139,12 +145,37 @@ class ClusterIdentity:
         if member.status is MemberStatus.ALIVE and event.change is not MemberChange.REAP:
             self._alive[member.name] = member
 
+    # -- outdated servers --------------------------------------------------------------------------
+
+    def is_outdated(self, raft_id: int) -> bool:
+        """Whether gossip knows the server with ``raft_id`` as outdated."""
+        return any(each.raft_id == raft_id for each in self._outdated.values())
+
+    def outdated_servers(self) -> list[ServerInfo]:
+        """The outdated servers that are alive."""
+        return [each for name, each in sorted(self._outdated.items()) if name in self._alive]
+
+    def _note_release(self, event: MemberEvent) -> None:
+        member = event.member
+        was_outdated = self._outdated.pop(member.name, None) is not None
+        info = server_info(member.name, member.address, member.tags)
+        if info is None or member.status is MemberStatus.LEFT or event.change is MemberChange.REAP:
+            return
+        if info.is_outdated:
+            self._outdated[member.name] = info
+            if not was_outdated:
+                log.warning("outdated server refused", member=member.name, reason=OUTDATED)
+        elif member.status is MemberStatus.ALIVE:  # it may have been upgraded under a new name
+            others = self._outdated.items()
+            self._outdated = {name: each for name, each in others if each.raft_id != info.raft_id}
+
     # -- the servers -------------------------------------------------------------------------------
 
     def observe(self, event: MemberEvent) -> None:
         """Follow a change of the pool."""
         member = event.member
         self._note_member(event)
+        self._note_release(event)
         is_gone = member.status is MemberStatus.LEFT or event.change is MemberChange.REAP
         if is_gone and is_server(member) and self.affiliation.servers:
             self._store(self.affiliation.without(member.name))
@@ -181,7 +212,7 @@ class ClusterIdentity:
         """
         members = [each for _, each in sorted(self._servers.items()) if not self.excludes(each)]
         found = [server_info(each.name, each.address, each.tags) for each in members]
-        servers = [each for each in found if each is not None]
+        servers = [each for each in found if each is not None and not each.is_outdated]
         if not self.affiliation.cluster_id:
             return servers
         known = {each.raft_id for each in self.affiliation.servers}

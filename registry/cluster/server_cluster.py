@@ -18,9 +18,9 @@ from prometheus_client import CollectorRegistry
 from typing_extensions import override
 
 from lictor.raft.errors import HandingOver, NotLeader, RaftError
+from lictor.raft.transport.handshake import OUTDATED
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
-from lictor.registry.membership.address_survey import AddressSurvey
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import (
     Event,
@@ -39,6 +39,7 @@ from lictor.registry.model.server_tags import (
     RESTARTING,
     ServerInfo,
     has_snapshot,
+    is_outdated,
     memory_of,
     release_of,
     server_info,
@@ -155,7 +156,6 @@ class ServerCluster(Cluster):
             admission=self._admission,
             metrics=AutopilotMetrics(metrics),
         )
-        self._survey = AddressSurvey(runtime.clock, pool, self._other_servers)
         self._is_new_voter = server.raft.node_id not in server.raft.configuration.all_voters
         """Whether it started without a vote, and may replace a dead voter that is still listed."""
         self._waiting_for = ""
@@ -174,6 +174,8 @@ class ServerCluster(Cluster):
 
     @override
     def receive_wan(self, event: Event) -> None:
+        if isinstance(event, MemberEvent) and self.federation:
+            self.federation.note(event)
         if isinstance(event, MemberEvent) and event.change is MemberChange.REAP and self.federation:
             datacenter = event.member.tags.get("dc", "")
             if all(each.tags.get("dc") != datacenter for each in self.federation.pool.members()):
@@ -187,7 +189,6 @@ class ServerCluster(Cluster):
         self._clients.note(event)
         if RAFT_ID in event.member.tags:
             self._server.quota.set_server_memory(self._server_memory())
-            self._survey.note(event)
 
     @override
     def _learn_primary(self) -> None:
@@ -221,7 +222,6 @@ class ServerCluster(Cluster):
         self._server.raft.on_leadership(lambda _: self._changed.set())
         self._begin(self._run())
         self._begin(self._survey_without_leader())
-        self._begin(self._survey.run())
 
     @contextmanager
     def importing(self) -> Iterator[None]:
@@ -322,6 +322,8 @@ class ServerCluster(Cluster):
         raft = self._server.raft
         if self._secrets.is_refused and raft.leader_id is None:
             return NOT_ADMITTED
+        if raft.leader_id is None and self.identity.outdated_servers():
+            return OUTDATED
         state = ServerState(
             raft_id=raft.node_id,
             address=raft.address_of(raft.node_id) or "",
@@ -330,7 +332,6 @@ class ServerCluster(Cluster):
             last_contact=raft.last_contact(),
             has_storage_fault=bool(raft.storage_fault),
             is_read_replica=self._config.read_replica,
-            is_known=self._survey.is_known,
             is_reached=self._pool.is_reached,
             awaits_removal=self._awaits_removal(),
             is_shut_out=raft.is_shut_out,
@@ -350,15 +351,13 @@ class ServerCluster(Cluster):
 
     def _belongs_in_catalog(self, member: PoolMember) -> bool:
         """Programs send their tokens to the service ``consul``, so it has only admitted servers."""
+        if is_outdated(member.tags):
+            return False
         info = self._info(member) if self._config.acl.enabled else None
         is_outside = (
             info is not None and info.raft_id not in self._server.raft.configuration.members
         )
         return not is_outside and self._eviction.records.admits(member)
-
-    def _other_servers(self) -> list[PoolMember]:
-        members = (self._pool.member(each.name) for each in self.servers())
-        return [each for each in members if each is not None and each.name != self._pool.name]
 
     def _server_memory(self) -> list[int]:
         """That of each server which has not left: a failed one must fit the state to come back."""
@@ -460,6 +459,8 @@ class ServerCluster(Cluster):
 
     async def _find_lost_quorum(self) -> LostQuorum | None:
         raft, alive = self._server.raft, self.servers()
+        if self.identity.outdated_servers():
+            return None  # they are not lost, and a recovery would discard what only they have
         others = {it.raft_id: it.rpc_address for it in alive if it.raft_id != raft.node_id}
         statuses = await self._autopilot.statuses(others)
         if self._server.known_leader or any(it.leader for it in statuses.values()):
@@ -515,12 +516,7 @@ class ServerCluster(Cluster):
         me = next((each for each in everybody if each.raft_id == server.raft.node_id), None)
         if me is None:
             return
-        failed = [
-            member.name
-            for member in self._pool.members()
-            if member.status is MemberStatus.FAILED and RAFT_ID in member.tags
-        ]
-        found = bootstrap_peers(me, everybody, failed=failed, has_joined_all=self._has_joined_all)
+        found = self._bootstrap_peers(me, everybody)
         if not isinstance(found, BootstrapPeers):
             self.founders = ()
             self._wait_for(found)
@@ -543,6 +539,19 @@ class ServerCluster(Cluster):
         log.info("bootstrapping cluster", servers=",".join(each.name for each in found.servers))
         await server.raft.bootstrap(found.configuration)
         self._changed.set()
+
+    def _bootstrap_peers(self, me: ServerInfo, alive: list[ServerInfo]) -> BootstrapPeers | str:
+        """The servers that bootstrap a cluster with this one, or why it must wait."""
+        for each in self.identity.outdated_servers():
+            if each.cluster_id:  # it cannot be asked, and a second cluster would begin empty
+                return f"{each.name} belongs to a cluster already, and {OUTDATED}"
+        failed = [
+            member.name
+            for member in self._pool.members()
+            if member.status is MemberStatus.FAILED and RAFT_ID in member.tags
+            if not is_outdated(member.tags)
+        ]
+        return bootstrap_peers(me, alive, failed=failed, has_joined_all=self._has_joined_all)
 
     def _wait_for(self, reason: str) -> None:
         if reason != self._waiting_for:

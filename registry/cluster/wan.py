@@ -13,12 +13,13 @@ from typing import Any, Final
 
 import structlog
 
+from lictor.raft.transport.handshake import OUTDATED
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.errors import MembershipError
-from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.records import NodeCoordinate
-from lictor.registry.model.server_tags import ServerInfo, server_info
+from lictor.registry.model.server_tags import ServerInfo, is_outdated, server_info
 from lictor.registry.rpc.protocol import Area
 from lictor.runtime.interfaces import Clock, Offload
 from lictor.runtime.tasks import cancel_and_wait
@@ -52,6 +53,7 @@ class WANPool:
         self.pool = pool
         self._offload = offload
         self._neighbors = neighbors
+        self._outdated: set[str] = set()
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -76,6 +78,15 @@ class WANPool:
     def trigger_flood_join(self) -> None:
         """Trigger a flood join after a LAN member event."""
         self._changed.set()
+
+    def note(self, event: MemberEvent) -> None:
+        """Log an outdated server of another datacenter, once."""
+        name, tags = event.member.name, event.member.tags
+        if event.change is MemberChange.REAP or not is_outdated(tags):
+            self._outdated.discard(name)
+        elif name not in self._outdated and tags.get("dc") != self._config.datacenter:
+            self._outdated.add(name)
+            log.warning("outdated server refused", member=name, reason=OUTDATED)
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(asyncio.get_running_loop().create_task(work))
@@ -167,10 +178,11 @@ class WANPool:
         ]
 
     def servers(self, datacenter: str) -> list[ServerInfo]:
-        """The live servers of ``datacenter``."""
+        """The live servers of ``datacenter``, without outdated ones."""
         found = [
             server_info(member.name, member.address, member.tags)
             for member in self.pool.members()
             if member.status is MemberStatus.ALIVE
         ]
-        return [each for each in found if each is not None and each.datacenter == datacenter]
+        there = (each for each in found if each is not None and each.datacenter == datacenter)
+        return [each for each in there if not each.is_outdated]

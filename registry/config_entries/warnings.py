@@ -1,7 +1,7 @@
 """What a config entry that was just written does to other entries, or lacks in a data plane.
 
 Sans-IO: :func:`after_write` yields what it needs to read. The agent runs it for every write, and
-``config write`` runs it itself, which also works with an older agent.
+``config write`` runs it itself.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def agent_certificates(facts: Facts) -> Iterator[Finding]:
         for path, expiry in check.certificates.items():
             if path in check.issued_certificates:
                 continue  # see hosts.overdue_renewals
-            subject, fix = f"{node}: {path}", "Replace the file; before 0.3.0, also reload."
+            subject, fix = f"{node}: {path}", "Replace the file."
             if path.endswith(IN_USE):
                 fix = "The new file is not in use. `lictor reload` there loads it, or says why not."
             if is_recorded(facts, node):

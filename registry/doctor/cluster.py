@@ -13,7 +13,7 @@ from lictor.registry.model.agent_health import Measurements
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.agents import SelfCheck
-from lictor.registry.model.server_tags import CONSUL_SERVER
+from lictor.registry.model.server_tags import CONSUL_SERVER, OUTDATED_RELEASE
 from lictor.shell import command_line
 
 from . import paths
@@ -26,7 +26,7 @@ UNSEEN: Final = {
     "denied": "not seen, for lack of an agent token",
     "silent": "not seen, no report arrives",
     "pending": "not seen, no report has reached this leader yet",
-    "older": "not seen, an older release",
+    "older": f"not seen, release {OUTDATED_RELEASE} is refused",
     "unreachable": "not seen, no answer",
 }
 """By the state of an agent's report."""
@@ -261,6 +261,12 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
             versions[member.version].append(member.name)
     fix = "Finish the upgrade: the servers one at a time, then the client agents."
     untold = releases.pop("", [])
+    if outdated := releases.pop(OUTDATED_RELEASE, []):
+        yield error(
+            first_names(outdated),
+            f"runs {OUTDATED_RELEASE}, and the agents of this release refuse it",
+            "Upgrade it. A rolling upgrade goes through 0.6.0 (docs/guides/upgrading.md).",
+        )
     ordered = sorted(releases, key=lambda it: [int(n) for n in re.findall(r"\d+", it)])
     for release in ordered[:-1]:
         cause = f"runs {release}, behind {ordered[-1]} on {first_names(releases[ordered[-1]])}"

@@ -77,8 +77,6 @@ class Datacenter:
     streams: Sequence[StreamReport] | Unknown
     stopped_acls: StreamReport | None = None
     """What is public of a stream of ACLs that has stopped, if ``streams`` are unknown."""
-    is_older: bool = False
-    """Whether it runs a release that replicates no more than ACLs."""
     roots: CARoots | Unknown
     has_gateway: bool | Unknown
     """Whether it has a healthy mesh gateway."""

@@ -78,7 +78,6 @@ REMEDIES: Final = {
         f"Upgrade the servers of {{secondary}}. If its format is held, run {RELEASE_COMMAND} there."
     ),
     ErrorCode.UPGRADE_INCOMPLETE: "Upgrade the servers that it names, or release the hold.",
-    ErrorCode.OLDER_SERVER: "Upgrade the servers of {primary}.",
     ErrorCode.ACL_DISABLED: "Give acl.enabled the same value in {primary} and {secondary}.",
     ErrorCode.NO_PRIMARY_CA: (
         "Set connect.enabled on the servers of {primary}, and run the doctor there."
@@ -150,7 +149,7 @@ def different_primaries(facts: Facts) -> Iterator[Finding]:
     """All datacenters name the same primary."""
     fix = (
         "Set the same primary_datacenter on all servers, and restart them "
-        "(docs/guides/datacenters.md). After `lictor operator promote`, upgrade older servers."
+        "(docs/guides/datacenters.md)."
     )
     yield from _disagreeing_servers(facts, fix)
     for name, theirs in each_known(
@@ -231,14 +230,6 @@ def share_trust(facts: Facts, other: str) -> str:
 
 def unfederated_secondaries(facts: Facts) -> Iterator[Finding]:
     """Every secondary takes its ACLs, intentions, config entries and CA from the primary."""
-    for each in _secondaries(facts):
-        # servers that are older themselves relay no newer request
-        if each.is_older and (isinstance(each.primary, str) or not _own(facts).is_older):
-            yield warning(
-                each.name,
-                "it runs an older release, which replicates no intentions, config entries or CA",
-                f"Upgrade its servers. If it is a secondary, then run {JOIN} there.",
-            )
     for each, streams in _streams(facts, "not-federated"):
         yield warning(
             each.name,

@@ -14,8 +14,6 @@ def short_reach(facts: Facts) -> Iterator[Finding]:
     status = known(facts.history)
     if not status.enabled:
         raise Skipped("the history is off")
-    if not status.max_bytes:
-        raise Skipped("the leader is of an older release, and does not report it")
     if not 0 < status.reach_seconds < status.warn_below_seconds:
         return
     reach, wanted = map(durations.format, (status.reach_seconds, status.max_age_seconds))

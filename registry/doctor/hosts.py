@@ -37,7 +37,7 @@ OBSTACLES: Final = {
         "down",
         "Start them, remove them with `lictor host remove`, or go on without them with `{force}`.",
     ),
-    "older": ("of an older release", "Upgrade them."),
+    "older": ("of release 0.5.0 or earlier", "Upgrade them, or go on without them with `{force}`."),
     "unmanaged": (
         "without a host record",
         "Enroll them with `lictor host invite`, or go on without them with `{force}`.",

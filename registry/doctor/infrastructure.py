@@ -42,7 +42,7 @@ def clock_offsets(facts: Facts) -> Iterator[Finding]:
                 del differing[node]
     for node, offset in differing.items():
         yield _offset_finding(node, offset, f"that of the leader {leader}".strip())
-    _require_all_measured(facts)
+    require_all_agents(facts)
     if unread := [it.node for it in reports if it.clock_offset is None]:
         raise Skipped(f"{first_names(unread)}: not seen, the leader has not read the clock yet")
 
@@ -92,13 +92,7 @@ def failing_paths(facts: Facts) -> Iterator[Finding]:
             if path.is_alive and path.is_lasting:
                 cause = f"{paths.describe(node, path)} (for {durations.format(path.seconds)})"
                 yield warning(f"{node} to {path.peer}", cause, paths.advice(path))
-    _require_all_measured(facts)
-
-
-def _require_all_measured(facts: Facts) -> None:
     require_all_agents(facts)
-    if older := [it.node for it in known(facts.agents) if not (it.health and it.health.measured)]:
-        raise Skipped(f"{first_names(older)}: {UNSEEN['older']}")
 
 
 def _require_servers_measured(facts: Facts) -> None:
@@ -108,7 +102,7 @@ def _require_servers_measured(facts: Facts) -> None:
         report = reports.get(server.name)
         if report is None:
             reasons.append(f"{server.name or server.address}: not seen, no report for this token")
-        elif not (report.health and report.health.measured):
-            reasons.append(f"{server.name}: {UNSEEN.get(report.state, UNSEEN['older'])}")
+        elif report.state != "reported":
+            reasons.append(f"{server.name}: {UNSEEN[report.state]}")
     if reasons:
         raise Skipped("; ".join(reasons))

@@ -40,7 +40,7 @@ CONNECTIONS_DENIED: Final = (
     "container but the declared one. If the caller needs that, give the intention an Action."
 )
 
-NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies do not report all failed connections"
+NO_PATHS: Final = "not seen, Envoy and gRPC do not report all failed connections"
 
 
 def failing_edges(facts: Facts) -> Iterator[Finding]:

@@ -91,5 +91,5 @@ def key_tag(key_id: str) -> str:
 
 
 def has_key(host: Host, tag: str) -> bool:
-    """Whether a member that advertises ``tag`` may be ``host``. An older agent has no tag."""
+    """Whether a member that advertises ``tag`` may be ``host``. One without a key has none."""
     return tag in ("", key_tag(host.key_id), key_tag(host.former_key_id))

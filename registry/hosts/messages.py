@@ -122,7 +122,7 @@ class Grant(Message, frozen=True, kw_only=True, tag="grant"):
     is_confirmed: bool = False
     """Whether the cluster has recorded what the request confirmed."""
     enrolled_at: int = 0
-    """When the cluster recorded the host; 0 from an older server."""
+    """When the cluster recorded the host."""
 
 
 class AskLeader(Message, frozen=True, kw_only=True, tag="ask-leader"):

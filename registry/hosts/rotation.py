@@ -60,7 +60,8 @@ def survey(
     names: dict[WaitReason, list[str]] = defaultdict(list)
     for name in sorted({*confirmed, *running}):
         if name not in confirmed:
-            names["unmanaged"].append(name)
+            if running[name]:  # an outdated agent is refused, whichever secrets it has
+                names["unmanaged"].append(name)
         elif running.get(name) is False:
             names["older"].append(name)
         elif not confirmed[name]:
@@ -94,6 +95,8 @@ def may_advance(
     rotation = trust.rotation
     assert rotation is not None
     passed: set[WaitReason] = set()
+    if rotation.secret == "gossip-key":  # noqa: S105 - its kind
+        passed.add("older")  # it is refused anyway, and fetches the key once it is upgraded
     if rotation.forced or rotation.step == "retire":
         passed |= {"down", "older", "unmanaged"}  # R2
     is_silent = silence >= SILENCE  # also lets a new leader meet the hosts after an outage

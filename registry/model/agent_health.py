@@ -132,13 +132,12 @@ class AgentHealth(Record, frozen=True, kw_only=True):
     unconfirmed_omitted: int = 0
     """Further such instances."""
     leaf_roots: tuple[str, ...] | None = None
-    """The IDs of the roots above its leaves; ``None`` from an older release."""
+    """The IDs of the roots above its leaves."""
     tokens: dict[str, str] | None = None
-    """What it uses each token for, by :func:`token_mark`; ``None`` if older, or hidden."""
+    """What it uses each token for, by :func:`token_mark`; ``None`` if hidden."""
     measured: Measurements | None = None
-    """``None`` from an older release."""
     open_programs: dict[str, str] | None = None
     """Where programs listen beyond loopback, by the start of their sidecar's ID.
 
-    ``None`` if older, hidden, or not observed.
+    ``None`` if hidden, or not observed.
     """

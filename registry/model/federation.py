@@ -37,7 +37,7 @@ class StreamReport(Record, frozen=True, kw_only=True):
     last_error_message: str
     """Why that round failed. The text stays after a later success."""
     last_error_code: str = ""
-    """The error code of that message; empty from a release up to 0.2.0."""
+    """The error code of that message."""
 
 
 class FederationStatus(Record, frozen=True, kw_only=True):

@@ -184,28 +184,19 @@ ADDITIONS: Final[dict[int, Additions]] = {
 
 
 FORMAT_VERSION: Final = max(ADDITIONS)
-"""The version of the stored formats; servers advertise it since version 3."""
+"""The version of the stored formats, which agents advertise."""
+
+OLDEST_PEER_FORMAT: Final = 13
+"""The format of the last release. An agent that advertises an older one is outdated and refused."""
 
 
 class Since:
-    """The first format version of each feature that depends on what other agents can do."""
+    """The first format version of each feature that depends on the format of the cluster."""
 
-    CLUSTER_ID: Final = 4
-    """Servers store a cluster ID."""
-    AGENT_REPORTS: Final = 8
-    """Client agents report their health to the leader."""
     FAIR_RETENTION: Final = 8
     """The history and the audit log can have fair retention."""
-    REPLICATION: Final = 8
-    """Servers replicate changes between datacenters."""
-    SEVERAL_TRUST_DOMAINS: Final = 8
-    """Agents accept more than one trust domain."""
-    ROOT_RETIREMENT: Final = 10
-    """A root of the mesh lists the roots that it retires."""
     REAPED_TOMBSTONES: Final = 10
     """A snapshot can have floors by name in place of old tombstones."""
-    HOSTS: Final = 10
-    """The cluster can manage its hosts."""
     RECORDED_WILDCARDS: Final = 12
     """Servers follow the cluster's record that the wildcards of gateways are narrow."""
     HOST_SERVICES: Final = 12

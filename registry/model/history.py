@@ -29,7 +29,7 @@ class Retention(msgspec.Struct, frozen=True):
     max_bytes: int = 0
     audit_max_bytes: int = 0
     fair: bool = False
-    """Whether busy records give way first, and rollbacks spare locks. Older servers do neither."""
+    """Whether busy records give way first, and rollbacks spare locks. Since format 8."""
     exclude: tuple[str, ...] = ()
     """Prefixes of the keys that have no history."""
     warn_below: int = 0

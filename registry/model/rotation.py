@@ -22,8 +22,8 @@ class WaitingFor(Record, frozen=True, kw_only=True):
     datacenter: str
     """The datacenter of the hosts."""
     reason: WaitReason
-    """``pending``: running, and expected to confirm. ``down``: not running. ``older``: runs a
-    release that cannot take part. ``unmanaged``: a member without a host record.
+    """``pending``: running, and expected to confirm. ``down``: not running. ``older``: runs
+    release 0.5.0 or earlier. ``unmanaged``: a member without a host record.
     ``unreachable``: the datacenter does not answer."""
     count: int
     """The number of hosts."""

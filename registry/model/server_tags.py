@@ -12,7 +12,7 @@ import msgspec
 
 from lictor import phrases
 
-from .format_version import FORMAT_VERSION
+from .format_version import FORMAT_VERSION, OLDEST_PEER_FORMAT
 
 COMPATIBLE_VERSION: Final = "1.22.0"
 """The Consul version reported to clients by default; see ``docs/decisions/0003``."""
@@ -29,6 +29,9 @@ RELEASE: Final = "lictor_v"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 IMPORTING: Final = "lictor_snap"
+
+OUTDATED_RELEASE: Final = "0.5.0 or earlier"
+"""In the place of an outdated agent's release, which not all of them advertise."""
 
 NO_SNAPSHOT: Final = "0.0"
 """In the place of the Raft term and index of a waiting server's snapshot."""
@@ -63,6 +66,11 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     has_acls: bool = False
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether it runs a release before the last one, and is therefore refused."""
+        return self.format_version < OLDEST_PEER_FORMAT
+
+    @property
     def rpc_address(self) -> str:
         """``host:port`` for RPC and Raft."""
         host = f"[{self.address}]" if ":" in self.address else self.address
@@ -83,10 +91,15 @@ def cluster_id_of(tags: Mapping[str, str]) -> int:
     return cluster_id if 0 < cluster_id < 1 << 63 else 0
 
 
+def is_outdated(tags: Mapping[str, str]) -> bool:
+    """Whether a member runs a release of Lictor before the last one. Consul's agents do not."""
+    version = tags.get(FORMAT, "")
+    return int(version) < OLDEST_PEER_FORMAT if version.isdecimal() else RAFT_ID in tags
+
+
 def release_of(tags: Mapping[str, str]) -> str:
-    """An agent's release of Lictor; empty if unknown. Up to 0.4.0, only its format tells."""
-    by_format = {"8": "0.1.0", "9": "0.2.0", "10": "0.3.0", "11": "0.4.0"}
-    return tags.get(RELEASE) or by_format.get(tags.get(FORMAT, ""), "")
+    """An agent's release of Lictor; empty if unknown."""
+    return OUTDATED_RELEASE if is_outdated(tags) else tags.get(RELEASE, "")
 
 
 def has_snapshot(tags: Mapping[str, str]) -> bool:

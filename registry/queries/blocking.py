@@ -101,7 +101,7 @@ class BlockingQuery:
         # so any rise during the wait ends it, as in Consul.
         if answer.index > max(highest, self.index) or not must_block(answer, self.index):
             return True
-        # the down policy, or an older server, changes permissions without raising the index
+        # the down policy changes permissions without raising the index
         return answer.index == before.index and not answer.has_same_value(before)
 
 

@@ -60,7 +60,7 @@ def query(
     filter: Fields | None = None,  # noqa: A002 - the name of the HTTP parameter
     near: Callable[[Any], str] | None = None,
     nested: bool = False,
-    since_rpc: int = 1,
+    since_rpc: int = 0,
     rows: type[RowSource] | None = None,
     lookup: bool = False,
 ) -> Callable[[Handler], Handler]:
@@ -71,7 +71,7 @@ def query(
         filter: The selectors of ``?filter=``, if it is supported.
         near: The node of a row, if ``?near=`` can sort the answer.
         nested: Whether ``acl`` can also omit items inside the rows of the answer.
-        since_rpc: The RPC protocol version that added the question.
+        since_rpc: The RPC protocol version that added the question; 0 if the last release has it.
         rows: How to evaluate one record at a time, if the answer is a list that can be long.
         lookup: Whether it reads one record, by its key. It then runs without a work budget, and
             reaches the answer cache only when it is watched or repeated. It cannot be ``public``.

@@ -50,7 +50,7 @@ class Granted(msgspec.Struct, frozen=True, dict=True):
     grants: tuple[Grant, ...]
     default: Default
     expires_at: int | None = None
-    """As in the token. Servers up to 0.4.0 do not send it."""
+    """As in the token. Every server sets it."""
 
     @cached_property
     def authorizer(self) -> Authorizer:

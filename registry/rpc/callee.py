@@ -47,7 +47,6 @@ from .protocol import (
 from .result_sender import LargeResult, ResultSender, Served
 from .sources import source_of, weight_of
 from .subscriber import Subscriber, Watched
-from .versions import SINCE, as_meant
 
 MAX_CALL_BYTES: Final = 64 * 1024 * 1024
 """Limit on the bytes of in-flight calls per connection, applied as ``MAX_CALLS`` is."""
@@ -214,7 +213,7 @@ class Callee(Framed):
                 self._results.accept(call_id)
             return False
         check_call(call, len(payload))
-        self._serve(call_id, as_meant(call, self._accepting.version), len(payload))
+        self._serve(call_id, call, len(payload))
         return type(call.call if type(call) is AuthenticatedCall else call) is Write
 
     def _serve(self, call_id: int, call: Call, size_bytes: int) -> None:
@@ -325,11 +324,10 @@ class Callee(Framed):
             and self._results is not None
         ):
             assert self._results is not None
-            takes_parts = self._accepting.version >= SINCE[AcceptResult]
-            self._results.start(call_id, outcome, takes_parts=takes_parts)
+            self._results.start(call_id, outcome)
             return
         try:
-            sent = frame(call_id, outcome, version=self._accepting.version)
+            sent = frame(call_id, outcome)
         except TooLarge as error:
             sent = frame(call_id, failed(error))
         self._keep_alive_at = None

@@ -46,7 +46,6 @@ from .protocol import (
     Subscribe,
     Watch,
 )
-from .versions import VERSIONS
 
 PREFACE: Final = b"LRPC\x01"
 
@@ -54,7 +53,7 @@ FRAME_LIMIT: Final = 8 * 1024 * 1024
 """Bytes of one frame; a longer one ends the connection."""
 
 RESULT_LIMIT: Final = 64 * 1024 * 1024
-"""The limit for a result frame. Before protocol version 12, every result is one frame."""
+"""The limit for a result frame."""
 
 HEAD: Final = Struct(">II")
 
@@ -113,24 +112,13 @@ class MalformedFrame(RegistryError):
     code = ErrorCode.UNAVAILABLE
 
 
-def frame(call_id: int, message: Call | Response, *, version: int = VERSIONS.newest) -> bytes:
-    """Encode a message for protocol ``version``; raises TooLarge if it exceeds the frame limit."""
+def frame(call_id: int, message: Call | Response) -> bytes:
+    """Encode a message; raises TooLarge if it exceeds the frame limit."""
     payload = _encoder.encode(message)
     length = len(payload) + 4
-    is_long = type(message) in _RESULT_FRAMES and version > 1
-    if length > (RESULT_LIMIT if is_long else FRAME_LIMIT):
-        raise _too_large(len(payload))
+    if length > (RESULT_LIMIT if type(message) in _RESULT_FRAMES else FRAME_LIMIT):
+        raise TooLarge(f"a message of {len(payload)} bytes is too large to be sent")
     return HEAD.pack(length, call_id) + payload
-
-
-def check_result_size(size_bytes: int) -> None:
-    """Raise TooLarge if a result of that size cannot be one frame."""
-    if size_bytes > RESULT_LIMIT:
-        raise _too_large(size_bytes)
-
-
-def _too_large(size_bytes: int) -> TooLarge:
-    return TooLarge(f"a message of {size_bytes} bytes is too large to be sent")
 
 
 def handshake_frame(control: Control) -> bytes:

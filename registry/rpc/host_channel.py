@@ -271,7 +271,7 @@ class HostChannel:
     async def call_back(self, server: str, address: str) -> bool | None:
         """Whether ``server`` can connect to ``address``; ``None`` if it replies, but does not try.
 
-        A server of an older release does not try, nor one that does not know this host's key.
+        A server that does not know this host's key does not try.
 
         Raises:
             Unavailable: no server of this cluster replies there.

@@ -41,7 +41,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     self_check: bool = False
     knows_cluster_id: bool = False
-    """Set by a server that keeps clusters apart. Since format version 4."""
+    """Without it, a server of release 0.6.0 reports a storage fault to the caller."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -66,21 +66,20 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     last_term: int = 0
     last_index: int = 0
     storage_fault: str = ""
-    """Why it cannot be relied on to store entries; empty while it can. Since format version 2."""
+    """Why it cannot be relied on to store entries; empty while it can."""
     self_check: SelfCheck | None = None
-    """Only if it was asked for. Since format version 3."""
+    """Only if it was asked for."""
     restored_at: int = 0
-    """The index of the last snapshot restore; 0 if there was none. Since format version 4."""
+    """The index of the last snapshot restore; 0 if there was none."""
     voters: tuple[int, ...] = ()
-    """Raft ids of the voters among ``members``. Since format version 4."""
+    """Raft ids of the voters among ``members``."""
     commit_index: int = 0
-    """Since format version 4."""
     wall: float = 0.0
-    """Its clock, in seconds since the Unix epoch; 0 from an older release."""
+    """Its clock, in seconds since the Unix epoch."""
     leader_refuses_writes: bool = False
     """Whether its leader cannot commit. Since format version 14."""
     denies_by_default: bool = False
-    """Whether its default intention policy is deny; false from an older release."""
+    """Whether its default intention policy is deny; false from release 0.6.0."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is
@@ -103,7 +102,7 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """The caller's ACL token; empty for anonymous."""
 
     at: tuple[int, int] | None = None
-    """The index and time of a read of the past. Since version 5."""
+    """The index and time of a read of the past."""
 
     # a repr ends up in tracebacks and logs
     @override
@@ -162,7 +161,7 @@ NO_VERSION: Final = -1
 
 
 class Subscribe(Watch, frozen=True, tag=8):
-    """A watch that lasts: each change gives an :class:`Update`. Since version 7."""
+    """A watch that lasts: each change gives an :class:`Update`."""
 
     digest: int | None = None
     """Of the rows that the caller has, if it has rows."""
@@ -205,7 +204,7 @@ class Unwatch(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class AcceptResult(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Ask for the parts of a :class:`ResultOffer`, under the id of its call. Since version 12."""
+    """Ask for the parts of a :class:`ResultOffer`, under the id of its call."""
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True, tag=7):
@@ -216,7 +215,7 @@ class Fence(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
     mode: Mode
     is_ping: bool = False
-    """Whether a stale fence may be answered at once as pending. Since version 7."""
+    """Whether a stale fence may be answered at once as pending."""
 
 
 class FenceResult(msgspec.Struct, frozen=True, array_like=True):
@@ -475,14 +474,13 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=2):
     kind: str
     message: str
     code: str = ""
-    """An ``ErrorCode``. Releases up to 0.2.0 send none, and ignore it."""
+    """An ``ErrorCode``."""
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """A redirect: the call was not executed, because this server is not the leader.
 
     With call id 0 it is like HTTP/2's GOAWAY: the server stops, and new calls belong elsewhere.
-    Releases up to 0.3.0 ignore that.
     """
 
     leader: str
@@ -493,13 +491,13 @@ Outcome: TypeAlias = Returned | Failed | Redirect
 
 
 class ResultOffer(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The call succeeded, and its result follows in parts once it is accepted. Since version 12."""
+    """The call succeeded, and its result follows in parts once it is accepted."""
 
     size_bytes: int
 
 
 class ResultPart(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The next bytes of what would be the value of :class:`Returned`. Since version 12."""
+    """The next bytes of what would be the value of :class:`Returned`."""
 
     data: bytes
 

@@ -25,7 +25,7 @@ from lictor.registry.queries.answer import Answer, PackedAnswer
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.queries.large import LargeValue, large_value
 
-from .codec import check_result_size, failed
+from .codec import failed
 from .protocol import Outcome, Reading, Response, ResultOffer, ResultPart, Returned
 
 log = structlog.get_logger("server")
@@ -98,8 +98,8 @@ class ResultSender:
         self._transfers: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """By call id: its task, and whether the caller has accepted it."""
 
-    def start(self, call_id: int, result: Returned | LargeResult, *, takes_parts: bool) -> None:
-        """Begin to send ``result``. An older caller takes no parts, and gets one message."""
+    def start(self, call_id: int, result: Returned | LargeResult) -> None:
+        """Begin to send ``result``."""
         if isinstance(result, Returned):
             result = LargeResult(len(result.value), msgpack_parts(result.value))
         self.cancel((call_id,))
@@ -107,7 +107,7 @@ class ResultSender:
             self._fail(call_id, "too many large results are in flight")
             return
         accepted = asyncio.Event()
-        sending = self._run(call_id, result, accepted if takes_parts else None)
+        sending = self._run(call_id, result, accepted)
         self._transfers[call_id] = (asyncio.get_running_loop().create_task(sending), accepted)
 
     def accept(self, call_id: int) -> None:
@@ -125,12 +125,9 @@ class ResultSender:
         """Drop all results: the connection is closed."""
         self.cancel(tuple(self._transfers))
 
-    async def _run(self, call_id: int, result: LargeResult, accepted: asyncio.Event | None) -> None:
+    async def _run(self, call_id: int, result: LargeResult, accepted: asyncio.Event) -> None:
         try:
-            if accepted is None:
-                await self._send_whole(call_id, result)
-            else:
-                await self._send_parts(call_id, result, accepted)
+            await self._send_parts(call_id, result, accepted)
         except TooLarge as error:
             self._send(call_id, failed(error))
         except Exception as error:
@@ -155,12 +152,6 @@ class ResultSender:
                     raise ValueError("a result differs from its measured size")
                 left -= len(part)
                 self._send(call_id, ResultPart(part))
-
-    async def _send_whole(self, call_id: int, result: LargeResult) -> None:
-        check_result_size(result.size_bytes)
-        async with self._turn:
-            await self._wait(self._writable, "the agent does not read it")
-            self._send(call_id, await result.whole(self._workers))
 
     async def _wait(self, event: asyncio.Event, reason: str) -> None:
         if not await self._clock.wait(event, until=self._clock.now() + STALL_TIMEOUT):

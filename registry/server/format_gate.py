@@ -32,7 +32,7 @@ def in_cluster_format(command: AnyCommand, state: State, older: Mapping[str, int
             raise _needs_upgrade(f"format {command.version}", command.version, older)
         return command
     if type(command) is SetAutopilot:
-        command = _keeping_hold(command, held, older)
+        command = _keeping_hold(command, held)
     if not older and held in (0, FORMAT_VERSION):
         return command
     try:
@@ -43,15 +43,14 @@ def in_cluster_format(command: AnyCommand, state: State, older: Mapping[str, int
         raise _needs_upgrade(str(new), new.since, older) from new
 
 
-def _keeping_hold(command: SetAutopilot, held: int, older: Mapping[str, int]) -> SetAutopilot:
-    """Autopilot's settings can begin a hold at format 10, but never end one."""
+def _keeping_hold(command: SetAutopilot, held: int) -> SetAutopilot:
+    """Autopilot's settings neither begin nor end a hold at format 10."""
     if held == MARKED_FORMAT:
         return replace(command, settings=marked(command.settings, holds=True))
-    is_requested = MARK in command.settings.upgrade_version_tag
-    if is_requested and (held or supported_format(older) != MARKED_FORMAT):
+    if MARK in command.settings.upgrade_version_tag:
         raise InvalidRequest(
             f"the cluster does not have format {MARKED_FORMAT}, so it cannot be held there; "
-            "run `lictor operator format` against an upgraded agent"
+            "run `lictor operator format hold`"
         )
     return command
 

@@ -23,7 +23,6 @@ from lictor.registry.backend.membership import MembershipView
 from lictor.registry.backend.servers import Servers
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question
@@ -239,7 +238,7 @@ class IncomingRPC:
             self._server.last_contact,
             node.last_term,
             node.last_index,
-            node.storage_fault or self._refusal(call),
+            node.storage_fault,
             self._server.self_check() if isinstance(call, Status) and call.self_check else None,
             restored_at=self._replica.machine.state.restored_at,
             voters=tuple(sorted(node.configuration.all_voters)),
@@ -248,15 +247,3 @@ class IncomingRPC:
             leader_refuses_writes=node.leader_refuses_writes,
             denies_by_default=not self._default_allow,
         )
-
-    def _refusal(self, call: Call) -> str:
-        """Why this server would store no entries of the caller; empty if it may.
-
-        An older leader of another cluster adds any server that it meets. If it took this one for
-        healthy it would promote it, and lose its quorum.
-        """
-        if not isinstance(call, Status) or call.knows_cluster_id or call.self_check:
-            return ""
-        older = self._membership.older_servers().values()
-        is_upgraded = self._raft.cluster_id and all(each >= Since.CLUSTER_ID for each in older)
-        return "it follows no leader without its cluster ID" if is_upgraded else ""

@@ -36,8 +36,6 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True):
     last_contact: float
     has_storage_fault: bool
     is_read_replica: bool
-    is_known: bool
-    """Whether the other servers' member lists have this server's present address."""
     is_reached: bool
     awaits_removal: bool
     is_shut_out: bool = False
@@ -60,7 +58,7 @@ def server_unready(state: ServerState) -> str:
         NO_WRITES: state.leader_refuses_writes,
         "it has not caught up with the leader": state.last_contact > MAX_LAG,
         "it has no vote yet": state.raft_id not in place,
-        "the servers do not know its present address yet": not (is_recorded and state.is_known),
+        "the servers do not know its present address yet": not is_recorded,
         "the other servers do not reach it by gossip": not (state.is_reached or is_alone),
         AWAITS_REMOVAL: state.awaits_removal and not state.is_read_replica,
     }

@@ -216,10 +216,10 @@ class Snapshots:
         self.is_restoring = True
         try:
             meta = await upload.check()
-            # only an agent of an older release sends a Consul snapshot as it is
+            # agents convert a Consul snapshot, and ask about the losses, before they send it
             report = report_of(upload.losses, upload.differences, accept_loss=False)
             if report.refused:
-                raise LossNotAccepted(report.findings, advice="Use an upgraded agent.")
+                raise LossNotAccepted(report.findings, advice="Restore it through the HTTP API.")
             if not allow_other_cluster and (reason := await self.refusal(meta)):
                 raise ForeignSnapshot(reason)
             former = self._former_ids_after(upload, is_copy=allow_other_cluster)

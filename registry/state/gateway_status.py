@@ -5,14 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from lictor.connect.discovery import gateway_binding as binding
-from lictor.connect.discovery import older_gateways
 from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
     AnyRoute,
     APIGateway,
     Condition,
-    HTTPRoute,
     ResourceReference,
 )
 from lictor.registry.model.records import AnyConfigEntry
@@ -24,9 +22,8 @@ from .view import View
 class Statuses:
     """Computes statuses through a view, so that a blocking query notices their changes."""
 
-    def __init__(self, view: View, *, for_older_agent: bool = False) -> None:
+    def __init__(self, view: View) -> None:
         self._view = view
-        self._for_older_agent = for_older_agent
         self._table = view.state.config_entries
         self._routes_of: dict[str, list[AnyRoute]] = {}
 
@@ -40,11 +37,7 @@ class Statuses:
             status = binding.route_status(entry, self._acceptance(entry), self._gateway, rivals)
         else:
             return as_read(entry)
-        entry = replace(entry, status=status)
-        if self._for_older_agent and isinstance(entry, HTTPRoute):
-            parents = filter(None, (self._gateway(each.name) for each in entry.parents))
-            return older_gateways.for_older_agent(entry, parents)
-        return entry
+        return replace(entry, status=status)
 
     def _competing(self, gateway: str) -> list[AnyRoute]:
         name = gateway.lower()

@@ -134,7 +134,7 @@ class HistoryHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HistoryHoles(msgspec.Struct, frozen=True, array_like=True):
-    """What the history lacks. Absent before fair retention: older servers do not know it."""
+    """What the history lacks. Absent before fair retention."""
 
     sifted: Sifted
     holes: dict[str, int]

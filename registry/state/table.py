@@ -58,7 +58,7 @@ def plain(record: Any, create_index: int, modify_index: int) -> Any:
 def in_order_of(rows: Iterable[Hashable], keys: Collection[Hashable]) -> list[Hashable]:
     """``keys`` in the order in which a scan of ``rows`` finds them; one key takes no scan.
 
-    Older servers do scan, and the order of a command's changes must be the same on all.
+    An old log must give a command's changes in the order that a scan gave them.
     """
     if len(keys) < 2:
         return list(keys)

@@ -232,8 +232,9 @@ class ErrorCode(StrEnum):
     )
     OLDER_SECONDARY = (
         "older-secondary",
-        "The primary datacenter has a record that the secondary's release cannot store.",
-        "Upgrade the servers of the secondary datacenter.",
+        "The primary datacenter has a record that the secondary's format cannot store.",
+        "Upgrade the servers of the secondary datacenter. "
+        "End a hold there with `lictor operator format release`.",
     )
     NO_PRIMARY_CA = (
         "no-primary-ca",

@@ -162,7 +162,10 @@ def test_each_table_declares_a_version_of_the_release_that_added_it():
 def test_each_format_version_has_an_rpc_version_of_its_own():
     carried = [version for _, version in sorted(rpc_versions.FORMATS.items())]
     assert carried == sorted(carried)
-    assert set(carried) == set(format_version.ADDITIONS), "see FORMATS in registry/rpc/versions.py"
+    spoken = {
+        each for each in format_version.ADDITIONS if each >= format_version.OLDEST_PEER_FORMAT
+    }
+    assert set(carried) == spoken, "see FORMATS in registry/rpc/versions.py"
 
 
 (RELEASED_PROTOCOL,) = (

@@ -73,9 +73,10 @@ RELEASE_CHECK = [
     light("kubernetes", 990, "-m kube", NODE, limit=3600),
     light("rotations", 320, "-m soak.rotations", "envoy"),
     light("kubernetes-sync", 265, "-m soak.kubernetes_sync"),
-    light("upgrade", 520, "-m soak.upgrade", "history"),
-    light("upgrade-secondary-first", 300, f"{DATACENTERS} --first dc2 --servers 1", "history"),
-    light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),
+    light("upgrade", 300, "-m soak.upgrade --only upgrade", "history"),
+    light("upgrade-outdated", 90, "-m soak.upgrade --only outdated", "history"),
+    light("upgrade-secondary-first", 120, f"{DATACENTERS} --first dc2 --servers 1", "history"),
+    light("upgrade-primary-first", 180, f"{DATACENTERS} --first dc1", "history"),
     light("damaged-data", 200, "-m support.damage_sweep --sample 8"),
     # Long after `tests`, whose demo may take the default port of the agent.
     light("lowest", 340, "-m soak.lowest"),

@@ -15,7 +15,7 @@ from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.rejections import Rejections
 
 PORT = 8300
-HELLO = Hello("test", 2, 1, "10.0.0.2:8300")
+HELLO = Hello("test", 2, 1, "10.0.0.2:8300", *RAFT_VERSIONS)
 
 
 class Member:

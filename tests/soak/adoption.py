@@ -1,4 +1,4 @@
-"""A cluster from ``lictor init`` of 0.2.0 is upgraded, and adopted under traffic.
+"""A cluster from ``lictor init`` of 0.2.0 is stopped, upgraded, and adopted under traffic.
 
     PYTHONPATH=tests python -m soak.adoption [--lost nothing|directory]
 
@@ -42,10 +42,12 @@ def start(shell, command, name):
     shell.check(f"{command} agent -config-dir {name} -pid-file {name}.pid >> {name}.log 2>&1 &")
 
 
-def upgrade(shell, name):
-    shell.check(f"kill $(cat {name}.pid)")
-    until(shell, f"[ ! -e {name}.pid ]")
-    start(shell, "lictor", name)
+def upgrade(shell, *names):
+    for name in names:
+        shell.check(f"kill $(cat {name}.pid)")
+        until(shell, f"[ ! -e {name}.pid ]")
+    for name in names:
+        start(shell, "lictor", name)
     until(shell, "lictor kv put -http-addr=127.0.0.2:8500 -datacenter=dc2 k 1")
 
 
@@ -55,20 +57,16 @@ def adopt(shell, released, lost):
     for name in ("s1", "app", "t1"):
         start(shell, released, name)
     shell.check(f"{released} init -finish c -timeout 3m && . c/operator.env")
-    for name in ("s1", "t1"):
-        code, output = shell.run("lictor host adopt c")
-        assert (code, f"{name}: " in output) == (1, True), output
-        upgrade(shell, name)
+    upgrade(shell, "app", "s1", "t1")
     shell.check("lictor init -finish c && ! lictor host list")
     shell.check(TRAFFIC)
     if lost == "directory":
         shell.check("rm -r c && export CONSUL_CACERT=app/tls/ca.pem")
     print(shell.check(f"lictor host adopt {'c' if lost == 'nothing' else '-lost-ca-key'}"))
-    until(shell, "[ $(lictor host list | grep -c current) = 2 ]")  # the client is still older
+    until(shell, "[ $(lictor host list | grep -c current) = 3 ]")
     until(shell, "[ $(wc -l < statuses) -ge 200 ] && touch done")
     statuses = (shell.home / "statuses").read_text().split()
     assert {each[-3:] for each in statuses} == {"200"}, statuses
-    upgrade(shell, "app")
     shell.check("lictor host ca > new.pem && export CONSUL_CACERT=new.pem")
     shell.check("lictor operator rotate agent-ca")
     print(shell.check("lictor host list"))

@@ -1,4 +1,4 @@
-"""A rolling upgrade from a released commit to the working tree, under a writer on every agent.
+"""A rolling upgrade from the last release to the working tree, under a writer on every agent.
 
 Three servers and two client agents start on the release, with ACLs, a gossip key and the mesh. One
 client is upgraded first, then the servers one at a time, then the other client. While the servers
@@ -8,8 +8,8 @@ every acknowledged write, all must have the same state, and the cluster must hav
 
 A server is then replaced by one without a token, which the operator admits.
 
-From the last earlier format, a second cluster holds its format, is upgraded, and goes back. A third
-is upgraded without a gossip key.
+A second cluster holds its format, is upgraded, and goes back. A third is upgraded without a gossip
+key. A server and a client agent of release 0.5.0 join a fourth, and must be refused without harm.
 
     PYTHONPATH=tests python -m soak.upgrade
 """
@@ -35,13 +35,18 @@ from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, lictor_command
-from support.releases import EARLIER_FORMAT, RELEASES, SUPERSEDED, export
+from support.releases import RELEASES, export
 
 from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import A
 from lictor.dns.codec.wire import build_query, parse_reply
+from lictor.raft.transport.handshake import OUTDATED
+from lictor.registry.model.format_version import FORMAT_VERSION
 
+OUTDATED_RELEASE = "969d81ab"
 SECONDS = 60.0
+MAX_REFUSALS = 10
+"""Log lines of one agent about the outdated ones."""
 MAX_WRITES = 200_000
 """Of one writer."""
 
@@ -356,32 +361,80 @@ def assert_nothing_lost(cluster: UpgradingCluster, writers: Writers) -> None:
     )
 
 
-def upgrade_from(commit: str, installed: str | None) -> None:
-    print(f"from {commit}")
-    with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
-        directory = Path(scratch)
-        release = [installed] if installed else install(commit, directory)
-        with UpgradingCluster(directory, release) as cluster:
-            roll(cluster)
-        if EARLIER_FORMAT.startswith(commit) or commit.startswith(EARLIER_FORMAT):
-            (held := directory / "held").mkdir()
-            with UpgradingCluster(held, release, clients=1) as cluster:
-                go_back(cluster)
-            (keyless := directory / "keyless").mkdir()
-            with UpgradingCluster(keyless, release, has_gossip_key=False) as cluster:
-                roll(cluster)
+def refusals(agent: Agent) -> int:
+    return agent.log_path.read_text().count(OUTDATED)
+
+
+def refuse(cluster: UpgradingCluster, outdated: list[str]) -> None:
+    """Start a fourth server and a second client agent with the command ``outdated``."""
+    first, client = cluster.servers[0], cluster.clients[0]
+    old = [cluster.add_server("old"), cluster.clients.pop()]
+    cluster.agents[:] = [each for each in cluster.agents if each not in old]
+    cluster.launch()
+    cluster.wait_until_healthy()
+    saved = send(first, "GET", "/v1/snapshot").body
+    try:
+        with Writers(cluster.agents) as writers:
+            for agent in old:
+                agent.command, agent.arguments = outdated, agent.arguments or first.arguments
+                agent.launch()
+            for agent in (*old, *cluster.agents):
+                wait_for(f"the refusal at {agent.name}", partial(refusals, agent), seconds=SECONDS)
+            cluster.exercise()
+            key = {"Key": base64.b64encode(os.urandom(32)).decode()}
+            for method in ("POST", "PUT"):
+                call(client, method, "/v1/operator/keyring", key)
+            call(client, "DELETE", "/v1/operator/keyring", {"Key": SETTINGS["encrypt"]})
+            time.sleep(SECONDS / 2)  # for a flood of log lines to show
+            cluster.wait_until_healthy()
+        assert not writers.failed
+        assert_nothing_lost(cluster, writers)
+        assert len(call(client, "GET", "/v1/status/peers")) == 3
+        nodes = {each["Node"] for each in call(client, "GET", "/v1/catalog/nodes")}
+        assert nodes == {each.name for each in cluster.agents}
+        status = call(client, "GET", "/v1/lictor/operator/format")
+        assert (status["Format"], status["OlderServers"]) == (FORMAT_VERSION, [])
+        call(client, "PUT", "/v1/snapshot", saved)
+        print("lines with the refusal:", {it.name: refusals(it) for it in (*old, *cluster.agents)})
+        assert max(map(refusals, cluster.agents)) <= MAX_REFUSALS
+    finally:
+        cluster.agents += old  # to be stopped with the others
+
+
+def upgrade(directory: Path, release: list[str]) -> None:
+    with UpgradingCluster(directory, release) as cluster:
+        roll(cluster)
+    (held := directory / "held").mkdir()
+    with UpgradingCluster(held, release, clients=1) as cluster:
+        go_back(cluster)
+    (keyless := directory / "keyless").mkdir()
+    with UpgradingCluster(keyless, release, has_gossip_key=False) as cluster:
+        roll(cluster)
+
+
+def refuse_outdated(directory: Path, release: list[str]) -> None:
+    with UpgradingCluster(directory, lictor_command()) as cluster:
+        refuse(cluster, release)
+
+
+SCENARIOS = {"upgrade": (upgrade, RELEASES[-1]), "outdated": (refuse_outdated, OUTDATED_RELEASE)}
+"""Each with the commit that it installs."""
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--commit", help="the only release to start from")
-    parser.add_argument("--installed", help="the lictor script of that release, if it is installed")
+    parser.add_argument("--only", choices=SCENARIOS, help="the only scenario to run")
+    parser.add_argument("--installed", help="the lictor script of its release, if it is installed")
     options = parser.parse_args()
-    if options.installed and not options.commit:
-        parser.error("--installed needs --commit")
-    distinct = [each for each in RELEASES if each not in SUPERSEDED]
-    for commit in [options.commit] if options.commit else distinct:
-        upgrade_from(commit, options.installed)
+    if options.installed and not options.only:
+        parser.error("--installed needs --only")
+    for name in [options.only] if options.only else SCENARIOS:
+        scenario, commit = SCENARIOS[name]
+        print(f"{name}: {commit}")
+        with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
+            directory = Path(scratch)
+            release = [options.installed] if options.installed else install(commit, directory)
+            scenario(directory, release)
 
 
 if __name__ == "__main__":

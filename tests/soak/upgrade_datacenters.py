@@ -1,11 +1,6 @@
-"""Two datacenters of a release are upgraded one agent at a time, and then joined under traffic.
+"""Two federated datacenters of the last release are upgraded one agent at a time.
 
-Each begins with its own CA, intentions and config entries, and the secondary with its own ACLs or
-with replicated ones. After every upgraded agent both must still have exactly those. During the join
-no request may fail: through the sidecars, to the API with a token of the secondary, or with a token
-that both datacenters have. Then traffic must cross.
-
-Later releases federate from the start. There, traffic must cross after every upgraded agent.
+After every upgraded agent both must have the same records as before, and traffic must cross.
 
     PYTHONPATH=tests python -m soak.upgrade_datacenters
 """
@@ -14,17 +9,13 @@ from __future__ import annotations
 
 import argparse
 import json
-import subprocess
 import tempfile
-import time
 import uuid
-from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, free_port, lictor_command
@@ -32,14 +23,11 @@ from support.releases import RELEASES
 from support.sidecars import ALWAYS_PASSING, application, outcome
 
 from lictor.registry.model.acl import ANONYMOUS_ID
-from soak.upgrade import MAX_WRITES, SECONDS, SETTINGS, call, install, send
+from soak.upgrade import SECONDS, SETTINGS, call, install, send
 
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
-ACLS = ("own", "replicated")
-BEFORE_FEDERATION = RELEASES[1]
-"""The last release in which each datacenter has its own CA and intentions."""
 SHARED = str(uuid.uuid4())
-"""The secret of a token that was created in both datacenters."""
+"""The secret of a token that both datacenters accept."""
 POLICIES = {
     "shared": 'key_prefix "shared" { policy = "read" }',
     "discovery": 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }',
@@ -58,9 +46,8 @@ class Datacenter(ProcessCluster):
         release: list[str],
         primary: Datacenter | None,
     ) -> None:
-        """With a ``primary`` that has ``replicates_tokens``, it has no ACLs of its own."""
-        self.replicates_tokens = self.is_federated = False
-        self._has_copies = primary is not None and primary.replicates_tokens
+        """With a ``primary``, it has no ACLs of its own."""
+        self._has_copies = primary is not None
         self.name = name
         self.management = primary.management if self._has_copies else str(uuid.uuid4())
         self.upstreams = {each: free_port() for each in OTHER}
@@ -147,7 +134,7 @@ class Datacenter(ProcessCluster):
             )
 
     def records(self) -> list[object]:
-        """Its own records, by the fields that every release shows."""
+        """Its own records, by the fields that an upgrade must not change."""
         fields = ("Kind", "Name", "ID", "AccessorID", "Local", "Action", "Meta", "ModifyIndex")
         found = [it for path in OWN_RECORDS for it in self.call("GET", path)]
         listed = [[it.get(field) for field in fields] for it in found]
@@ -159,51 +146,20 @@ class Datacenter(ProcessCluster):
         return outcome(self.upstreams[there]) == b"ping"
 
     def probes(self) -> dict[str, Callable[[], bool]]:
-        """Requests that must work before, during and after the join."""
+        """Requests that must work throughout the upgrade."""
 
         def status(method: str, path: str, token: str, expected: int = 200) -> bool:
             return send(self.client, method, f"/v1/kv/{path}", token=token).status == expected
 
         other = OTHER[self.name]
-        across = {"mesh, remote": partial(self.reaches, other)} if self.is_federated else {}
-        return across | {
+        return {
+            "mesh, remote": partial(self.reaches, other),
             "mesh": partial(self.reaches, self.name),
             "own token": partial(status, "PUT", f"{self.name}/key", self.app),
             "own token, denied": partial(status, "PUT", f"{other}/key", self.app, 403),
             "shared token": partial(status, "GET", "shared", SHARED),
             "shared token, remote": partial(status, "GET", f"shared?dc={other}", SHARED),
         }
-
-    def lictor(self, *words: str, answer: str = "") -> subprocess.CompletedProcess[str]:
-        flags = [f"-http-addr={self.client.address}", f"-token={self.management}"]
-        command = [*lictor_command(), "operator", "federation", words[0], *flags, *words[1:]]
-        return subprocess.run(
-            command, input=answer, cwd=self.directory, capture_output=True, text=True,
-            timeout=5 * SECONDS, check=False,
-        )  # fmt: skip
-
-
-class Traffic(BackgroundClients):
-    """Repeats the probes of both datacenters, and counts the outcomes."""
-
-    def __init__(self, datacenters: list[Datacenter]) -> None:
-        super().__init__()
-        self.sent: Counter[str] = Counter()
-        self.failed: Counter[str] = Counter()
-        self.add_threads(
-            partial(self._repeat, f"{each.name} {name}", probe)
-            for each in datacenters
-            for name, probe in each.probes().items()
-        )
-
-    def _repeat(self, name: str, probe: Callable[[], bool]) -> None:
-        for _ in range(MAX_WRITES):
-            if self.is_over:
-                return
-            self.sent[name] += 1
-            if not probe():
-                self.failed[name] += 1
-            time.sleep(0.05)
 
 
 def wait_for_probes(datacenters: list[Datacenter]) -> None:
@@ -229,40 +185,6 @@ def upgrade(datacenters: list[Datacenter]) -> None:
             print(f"upgraded {agent.name} of {each.name}: both run as before")
 
 
-def join(primary: Datacenter, secondary: Datacenter) -> None:
-    status = secondary.lictor("status")
-    assert status.returncode == 2, status
-    assert "not-federated" in status.stdout, status
-    primary.call("PUT", "/v1/acl/policy", {"Name": "replication", "Rules": 'acl = "write"'})
-    replication = primary.call("PUT", "/v1/acl/token", {"Policies": [{"Name": "replication"}]})
-    for server in secondary.servers:
-        body = {"Token": replication["SecretID"]}
-        secondary.call("PUT", "/v1/agent/token/replication", body, agent=server)
-    command = partial(secondary.lictor, "join", f"-primary-token={primary.management}")
-    before = [primary.records(), secondary.records()]
-    assert command("-dry-run").returncode == 0
-    assert command("-yes").returncode == 1, "a conflict is undecided"
-    assert command("-keep=primary", answer="no\n").returncode == 1
-    assert [primary.records(), secondary.records()] == before
-
-    with Traffic([primary, secondary]) as traffic:
-        joined = command("-keep=primary", "-backup=replaced", answer="yes\n")
-        print(joined.stdout, joined.stderr)
-        assert joined.returncode == 0
-        wait_for(
-            "replication", lambda: secondary.lictor("status").returncode == 0,
-            seconds=3 * SECONDS, interval=2.0,
-        )  # fmt: skip
-        for each in (primary, secondary):
-            crosses = partial(each.reaches, OTHER[each.name])
-            wait_for(f"traffic from {each.name}", crosses, seconds=2 * SECONDS, interval=0.5)
-    print(f"{traffic.sent.total()} requests during the join, {traffic.failed.total()} failed")
-    assert not traffic.failed, traffic.failed
-
-    replaced = (secondary.directory / "replaced/dc2/service-defaults/both.json").read_text()
-    primary.call("PUT", "/v1/config", replaced)
-
-
 def check_replication(primary: Datacenter, secondary: Datacenter) -> None:
     primary.call(
         "PUT", "/v1/connect/intentions/exact?source=web&destination=db", {"Action": "deny"}
@@ -277,48 +199,33 @@ def check_replication(primary: Datacenter, secondary: Datacenter) -> None:
             assert "Traceback" not in agent.log_path.read_text(), agent.name
 
 
-def run(
-    directory: Path, release: list[str], first: str, servers: int, acls: str, *, is_federated: bool
-) -> None:
-    print(f"{first} is upgraded first; the secondary's ACLs are {acls}")
+def run(directory: Path, release: list[str], first: str, servers: int) -> None:
+    print(f"{first} is upgraded first")
     with ExitStack() as stack:
         port = stack.enter_context(application()).port
         datacenters: list[Datacenter] = []
         for name in OTHER:
             primary = datacenters[0] if datacenters else None
-            each = Datacenter(directory / f"{first}-{acls}-{name}", name, servers, release, primary)
+            each = Datacenter(directory / f"{first}-{name}", name, servers, release, primary)
             datacenters.append(stack.enter_context(each))
-            each.replicates_tokens = acls == "replicated"
-            each.is_federated = is_federated
             each.launch()
             each.wait_until_healthy()
             each.fill(port)
         upgrade(sorted(datacenters, key=lambda each: each.name != first))
-        if not is_federated:
-            join(*datacenters)
         check_replication(*datacenters)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--commit", choices=RELEASES[1:], help="the only release to start from")
-    parser.add_argument("--installed", help="the lictor script of that release")
+    parser.add_argument("--installed", help="the lictor script of the last release")
     parser.add_argument("--first", choices=OTHER, help="the only datacenter to upgrade first")
     parser.add_argument("--servers", type=int, default=3, help="of each datacenter")
-    parser.add_argument("--acls", choices=ACLS, help="the only kind of ACLs of the secondary")
     options = parser.parse_args()
-    if options.installed and not options.commit:
-        parser.error("--installed needs --commit")
-    for commit in [options.commit] if options.commit else (BEFORE_FEDERATION, RELEASES[-1]):
-        print(f"from {commit}")
-        federated = commit != BEFORE_FEDERATION
-        kinds = ["replicated"] if federated else [options.acls] if options.acls else ACLS
-        with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
-            directory = Path(scratch)
-            release = [options.installed] if options.installed else install(commit, directory)
-            for first in [options.first] if options.first else OTHER:
-                for acls in kinds:
-                    run(directory, release, first, options.servers, acls, is_federated=federated)
+    with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
+        directory = Path(scratch)
+        release = [options.installed] if options.installed else install(RELEASES[-1], directory)
+        for first in [options.first] if options.first else OTHER:
+            run(directory, release, first, options.servers)
 
 
 if __name__ == "__main__":

@@ -23,9 +23,6 @@ FORMAT_OF = {
 
 RELEASES = tuple(FORMAT_OF)
 
-SUPERSEDED = ("e856987b", "e2d1f713", "be66110d")
-"""The commits that differ from the next one only in tests and docs."""
-
 RELEASED_FORMAT = FORMAT_OF[RELEASES[-1]]
 
 EARLIER_FORMAT = [each for each in RELEASES if FORMAT_OF[each] < FORMAT_VERSION][-1]

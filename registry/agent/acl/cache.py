@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
@@ -27,7 +26,7 @@ from lictor.registry.acl.permissions import DENIED
 from lictor.registry.acl.token_cache import TokenCache
 from lictor.registry.agent.cache import ENTRY_BYTES, RETRY_INTERVAL, TTL, WATCH_INDEX, is_outage
 from lictor.registry.errors import NoLeader, NoToken, PermissionDenied, RegistryError
-from lictor.registry.model.questions.acl import ReadOwnToken, ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import MAX_WAIT, is_invalidated
 from lictor.registry.queries.token_lookup import NOT_FOUND
@@ -35,7 +34,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 if TYPE_CHECKING:
-    from lictor.registry.backend.interface import Backend, Reader
+    from lictor.registry.backend.interface import Backend
 
     from .tokens import AgentTokens
 
@@ -323,7 +322,7 @@ class ACLCache(TokenCache[_Key, _Record]):
             self._note_ended(key)
             answer = None
         if answer is not None and key[1] not in self.ended and not self._is_older(key, answer):
-            await self._take(servers, key, answer)
+            self._take(key, answer)
             if not self._needs_leader(key):
                 return answer
         try:
@@ -338,7 +337,7 @@ class ACLCache(TokenCache[_Key, _Record]):
             raise NoToken(NOT_FOUND) from error
         if servers is here:
             self.ended.pop(key[1], None)
-        await self._take(servers, key, answer)
+        self._take(key, answer)
         return answer
 
     def _is_older(self, key: _Key, answer: Answer) -> bool:
@@ -347,21 +346,7 @@ class ACLCache(TokenCache[_Key, _Record]):
         extends = self._down_policy not in {"allow", "deny"}
         return record is not None and answer.index < record.index and extends
 
-    async def _take(self, servers: Reader, key: _Key, answer: Answer) -> None:
-        """Record ``answer``. A token whose expiry cannot be read gets no record."""
-        end, record = answer.value.expires_at if key[1] else 0, self.entries.get(key)
-        if end is None and record is not None and record.index == answer.index:
-            self._remember(key, answer, record.expires_at)
-            return
-        if end is None:  # from an older server
-            with suppress(RegistryError):
-                own = (await servers.read(ReadOwnToken(key[1]), mode="stale")).value
-                own = own or (await servers.read(ReadOwnToken(key[1]))).value
-                end = own and own.expires_at
-            other = self.entries.get(key)
-            if other and other is not record and other.index >= answer.index:
-                return  # a concurrent read was faster
-        if end is None:
-            self.discard(key)
-        else:
-            self._remember(key, answer, end / 1e9 or inf)
+    def _take(self, key: _Key, answer: Answer) -> None:
+        """Record ``answer`` until its token expires."""
+        end = answer.value.expires_at if key[1] else 0
+        self._remember(key, answer, end / 1e9 or inf)

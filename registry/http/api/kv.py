@@ -5,7 +5,6 @@ Flags are tested by presence: ``?recurse=false`` still recurses, as in Consul.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
 from itertools import islice
@@ -101,40 +100,34 @@ def read_key(request: Request) -> Ask[list[KVEntry] | list[str] | Text]:
         separator = query.get("separator") or query.get("seperator")
         question = NameKeys(request.rest, separator, after, more)
     found_when_empty = bool(after) or ("keys" in query and not request.rest)
-    return Ask(question, partial(_present_list, limit, after, found_when_empty=found_when_empty))
+    return Ask(question, partial(_present_list, limit, found_when_empty=found_when_empty))
 
 
 def _present_list(
-    limit: int, after: str, answer: Answer, *, found_when_empty: bool
+    limit: int, answer: Answer, *, found_when_empty: bool
 ) -> Reply[list[KVEntry] | list[str]]:
     large = large_value(answer) if answer.weight > LOOP_BUDGET else None
     if large is not None:
-        return _large_page(large, limit, after) if limit or after else LargeReply.around(large)
+        return _large_page(large, limit) if limit else LargeReply.around(large)
     rows = answer.value
     if not rows and not found_when_empty:
         return Reply(404)
-    if not limit and not after:
+    if not limit:
         return Reply(200, answer.body, JSON)
-    begin, end, headers = _page_of(rows, limit, after)
-    return Reply.of(rows[begin:end], headers=headers)
+    return Reply.of(rows[:limit], headers=_next_page(rows, limit))
 
 
-def _large_page(large: LargeValue, limit: int, after: str) -> LargeReply:
+def _large_page(large: LargeValue, limit: int) -> LargeReply:
     names = list(metered(map(_name, large.value)))
-    begin, end, headers = _page_of(names, limit, after)
-    page = LazyList(end - begin, partial(islice, large.value, begin, end))
-    return LargeReply.around(large._replace(value=page), headers)
+    page = LazyList(min(limit, len(names)), partial(islice, large.value, limit))
+    return LargeReply.around(large._replace(value=page), _next_page(names, limit))
 
 
-def _page_of(
-    rows: Sequence[KVEntry | str], limit: int, after: str
-) -> tuple[int, int, dict[str, str]]:
-    """Where the page begins and ends among ``rows``, and its headers."""
-    begin = bisect_right(rows, after, key=_name)  # an older server ignores the cursor
-    if not limit or begin + limit >= len(rows):
-        return begin, len(rows), {}
-    end = begin + limit
-    return begin, end, {pagination.NEXT: pagination.token((_name(rows[end - 1]),))}
+def _next_page(rows: Sequence[KVEntry | str], limit: int) -> dict[str, str]:
+    """The header with the cursor of the next page, if ``rows`` has more than one page."""
+    if len(rows) <= limit:
+        return {}
+    return {pagination.NEXT: pagination.token((_name(rows[limit - 1]),))}
 
 
 def _name(row: KVEntry | str) -> str:

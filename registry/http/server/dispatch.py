@@ -217,8 +217,6 @@ class Dispatcher:
         route = request.route
         if route.local_acl:
             handle = partial(self._resolved, secret, handle)
-        elif "stale" in request.query.names and not self._context.server.known_leader:
-            self._acls.follow(secret)  # without a leader, 0.4.0 servers expire no token
         if route.method == "GET" and route.needs_token and request.query.any("index", "hash"):
             waiting = self._acls.while_valid(secret, lambda: finished(handle(request)))
             return self._responder.later(request, waiting, lambda response: response)

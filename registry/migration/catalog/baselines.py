@@ -30,7 +30,7 @@ class Baselines:
         self._complete_since: dict[str, float] = {}
 
     async def record(self, name: str, instances: dict[str, str]) -> None:
-        """Store a baseline. An older server prevents that, but must not stop the mirror."""
+        """Store a baseline. A format hold prevents that, but must not stop the mirror."""
         self._complete_since.pop(name, None)
         try:
             await self._context.write(RecordHostBaseline(self._context.id, name, instances))

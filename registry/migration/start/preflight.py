@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
@@ -49,7 +49,6 @@ class Target:
     config: AgentConfig
     hosts: tuple[MigratingHost, ...]
     other_datacenters: tuple[str, ...]
-    older_servers: Mapping[str, int]
     quota_bytes: int
     gossip_keys: frozenset[str] = field(repr=False)
 
@@ -68,9 +67,6 @@ def target_refusals(target: Target, state: State) -> Iterator[str]:
     """Why this cluster cannot take an import."""
     if target.other_datacenters:
         yield f"Lictor is federated with {named(target.other_datacenters)}: {_FEDERATED}"
-    older = [name for name, has in target.older_servers.items() if has < state.migration.since]
-    if older:
-        yield f"upgrade these servers of Lictor first: {named(older)}"
     yield from down_policy_refusals(target.config)
     if found := own_data(state):
         yield f"the import would delete Lictor's own data ({found}); use a new cluster"

@@ -57,7 +57,6 @@ def target_of(config: AgentConfig, server: Server, lan: Pool) -> preflight.Targe
         config=config,
         hosts=hosts_of(lan.members()),
         other_datacenters=tuple(datacenters - {config.datacenter}),
-        older_servers=server.older_servers(),
         quota_bytes=server.quota.max_bytes,
         gossip_keys=frozenset(map(encode_key, lan.own_keys)),
     )

@@ -35,9 +35,9 @@ class BeginRestore(Command, frozen=True, tag="restore-begin"):
 
     id: str
     snapshot_with_history: bool = False
-    """Older servers cannot load such a snapshot, so it is refused while there is one."""
+    """Whether the snapshot has a history, which format 2 lacks."""
     snapshot_with_intermediate: bool = False
-    """Likewise: they would take the key of a secondary's intermediate for that of the root."""
+    """Whether it has the key of a secondary's intermediate, which format 7 lacks."""
 
 
 class StageRestore(Command, frozen=True, tag="restore-stage"):

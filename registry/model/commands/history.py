@@ -20,7 +20,7 @@ class SetRetention(Command, frozen=True, tag="history-retention"):
 
 
 class SetFairRetention(Command, frozen=True, tag="history-fair-retention"):
-    """:class:`SetRetention` with ``fair``. An older server stops at it, instead of diverging."""
+    """:class:`SetRetention` with ``fair``."""
 
     retention: Retention
 

@@ -58,7 +58,7 @@ class Ends(msgspec.Struct, frozen=True, array_like=True):
 class ReplaceIntention(Command, frozen=True, tag="intention-replace"):
     """Atomically write one intention and delete another; either is optional.
 
-    Use the two commands above where they suffice: older servers know only those.
+    Use the two commands above where they suffice.
     """
 
     destination: str = ""

@@ -38,7 +38,7 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     issued_certificates: tuple[str, ...] = ()
     """Those of ``certificates`` that the cluster has issued, and so renews."""
     primary: str = ""
-    """The datacenter that a server takes for the primary; empty from an older release."""
+    """The datacenter that a server takes for the primary."""
 
 
 class ServerReport(Record, frozen=True, kw_only=True):
@@ -56,7 +56,7 @@ class ServerReport(Record, frozen=True, kw_only=True):
     storage_fault: str = ""
     format_version: int = 0
     self_check: SelfCheck | None = None
-    """``None`` if it did not answer, or is too old to."""
+    """``None`` if it did not answer."""
     answers_raft: bool = False
     """Whether Raft's own connection works. ``reachable`` is about that for RPC."""
 
@@ -71,7 +71,10 @@ class AgentReport(Record, frozen=True, kw_only=True):
 
     node: str
     state: Literal["reported", "denied", "silent", "pending", "older", "unreachable"]
-    """A client agent is ``pending`` until its report is overdue, and then ``silent``."""
+    """A client agent is ``pending`` until its report is overdue, and then ``silent``.
+
+    One of release 0.5.0 or earlier is ``older``: the servers refuse it.
+    """
     self_check: SelfCheck | None = None
     """Only of a client agent; a server's is in its :class:`ServerReport`."""
     health: AgentHealth | None = None
@@ -127,14 +130,12 @@ class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
     """Read every server's health and self-check."""
 
     result = list[ServerReport]
-    since_rpc = 5
 
 
 class ReadCallers(OperatorRequest, frozen=True, tag="ReadCallers"):
     """Read every server's costliest callers. Any server answers, and asks the others."""
 
     result = list[AgentCallers]
-    since_rpc = 7
 
     limit: int
     node: str = ""
@@ -145,7 +146,6 @@ class ReportAgent(OperatorRequest, frozen=True, tag="ReportAgent"):
     """Give the leader a client agent's health."""
 
     result = bool
-    since_rpc = 10
 
     node: str
     self_check: SelfCheck | None = None
@@ -161,7 +161,6 @@ class ListAgents(OperatorRequest, frozen=True, tag="ListAgents"):
     """Read the health of every server and live client agent."""
 
     result = Agents
-    since_rpc = 10
 
     local: bool = False
     """Only that of the receiving server."""

@@ -32,7 +32,6 @@ class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
     """Give the leader requests for the audit log."""
 
     result = bool
-    since_rpc = 5
 
     requests: tuple[AuditedRequest, ...]
     left_out: int = 0

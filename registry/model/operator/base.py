@@ -12,5 +12,5 @@ class OperatorRequest(msgspec.Struct, frozen=True):
 
     result: ClassVar[Any]
     """The type of its result."""
-    since_rpc: ClassVar[int]
-    """The RPC protocol version that added it."""
+    since_rpc: ClassVar[int] = 0
+    """The RPC protocol version that added it; 0 if the last release has it."""

@@ -155,7 +155,6 @@ class ListPeers(OperatorRequest, frozen=True, tag="ListPeers"):
     """Read the Raft configuration."""
 
     result = Peers
-    since_rpc = 1
 
     stale: bool = False
     """Answer from this server's state, without asking the leader."""
@@ -165,21 +164,18 @@ class ReadHealth(OperatorRequest, frozen=True, tag="ReadHealth"):
     """Read autopilot's server health."""
 
     result = HealthReport
-    since_rpc = 1
 
 
 class ReadState(OperatorRequest, frozen=True, tag="ReadState"):
     """Read autopilot's state, in the format of Consul 1.9."""
 
     result = StateReport
-    since_rpc = 1
 
 
 class RemovePeer(OperatorRequest, frozen=True, tag="RemovePeer"):
     """Remove a Raft peer by node ID or address."""
 
     result = bool
-    since_rpc = 1
 
     id: str | None = None
     address: str | None = None
@@ -202,7 +198,6 @@ class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):
     """
 
     result = bool
-    since_rpc = 1
 
     id: str = ""
 
@@ -211,11 +206,10 @@ class ListKeyrings(OperatorRequest, frozen=True, tag="ListRings"):
     """List the datacenter's gossip keys. Any server answers."""
 
     result = Keyrings
-    since_rpc = 2
 
     relay_factor: int = 0
     with_wan: bool = False
-    """Also in the WAN pool, for a client agent, which is no member of it. Since RPC version 13."""
+    """Also in the WAN pool, for a client agent, which is no member of it."""
 
 
 class ChangeKeyrings(OperatorRequest, frozen=True, tag="ChangeRings"):
@@ -225,7 +219,6 @@ class ChangeKeyrings(OperatorRequest, frozen=True, tag="ChangeRings"):
     """
 
     result = Keyrings
-    since_rpc = 2
 
     operation: str
     key: str
@@ -238,7 +231,6 @@ class ReadQuota(OperatorRequest, frozen=True, tag="ReadQuota"):
     """Read the size of the leader's state, and its quota."""
 
     result = QuotaStatus
-    since_rpc = 12
 
     with_owners: bool = False
     """List the large owners also if the state is far from its quota, which takes a scan."""
@@ -261,14 +253,12 @@ class ReadFormat(OperatorRequest, frozen=True, tag="ReadFormat"):
     """Read the cluster's format and its hold."""
 
     result = FormatStatus
-    since_rpc = 13
 
 
 class ChangeFormat(OperatorRequest, frozen=True, tag="ChangeFormat"):
     """Hold or raise the cluster's format."""
 
     result = FormatStatus
-    since_rpc = 13
 
     hold: bool | None
     """``None`` leaves it as it is."""

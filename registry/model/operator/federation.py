@@ -33,7 +33,7 @@ class Replication(Record, frozen=True, kw_only=True):
     state: StreamState = "starting"
     """That of the ACL stream that ``last_error`` is from."""
     last_error_code: str = ""
-    """The error code of ``last_error_message``; empty from a release up to 0.2.0."""
+    """The error code of ``last_error_message``."""
 
 
 class SignedIntermediate(Record, frozen=True, kw_only=True):
@@ -47,14 +47,12 @@ class ReadReplication(OperatorRequest, frozen=True, tag="ReadReplication"):
     """Read the ACL replication status."""
 
     result = Replication
-    since_rpc = 2
 
 
 class SignIntermediate(OperatorRequest, frozen=True, tag="SignIntermediate"):
     """Have the CA sign a secondary's intermediate."""
 
     result = SignedIntermediate
-    since_rpc = 10
 
     request: str
     """The CSR, as PEM."""
@@ -68,14 +66,12 @@ class ReadFederation(OperatorRequest, frozen=True, tag="ReadFederation"):
     """Read the status of replication from the primary."""
 
     result = FederationStatus
-    since_rpc = 10
 
 
 class ReadStanding(OperatorRequest, frozen=True, tag="ReadStanding"):
     """Read which primary this datacenter follows, and how far."""
 
     result = Standing
-    since_rpc = 12
 
     stale: bool = False
     """Answer from this server's state, without asking the leader or the primary."""
@@ -85,7 +81,6 @@ class Promote(OperatorRequest, frozen=True, tag="Promote"):
     """Make this datacenter the primary."""
 
     result = PromotionResult
-    since_rpc = 12
 
     force: bool
     origin: Origin
@@ -95,14 +90,12 @@ class DescribeSite(OperatorRequest, frozen=True, tag="DescribeSite"):
     """Describe this datacenter to one that joins."""
 
     result = Site
-    since_rpc = 10
 
 
 class PlanJoin(OperatorRequest, frozen=True, tag="PlanJoin"):
     """Compare this secondary datacenter with the primary."""
 
     result = JoinPlan
-    since_rpc = 10
 
     primary_token: str
     choices: JoinChoices
@@ -116,7 +109,6 @@ class JoinPrimary(OperatorRequest, frozen=True, tag="JoinPrimary"):
     """Carry out the plan that has ``digest``. Result: that ``JoinPlan``."""
 
     result = JoinPlan
-    since_rpc = 10
 
     primary_token: str
     choices: JoinChoices

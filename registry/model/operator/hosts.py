@@ -34,7 +34,6 @@ class ExpelHost(OperatorRequest, frozen=True, tag="ExpelHost"):
     """Remove a host of any datacenter, by default this one, unless that costs the quorum."""
 
     result = HostRemoval
-    since_rpc = 12
 
     name: str
     origin: Origin
@@ -47,7 +46,6 @@ class ExpelVoter(OperatorRequest, frozen=True, tag="ExpelVoter"):
     """The step of :class:`ExpelHost` that takes a server out of this datacenter's Raft."""
 
     result = bool
-    since_rpc = 12
 
     name: str
 
@@ -56,7 +54,6 @@ class InviteHost(OperatorRequest, frozen=True, tag="InviteHost"):
     """Make an invitation."""
 
     result = NewInvitation
-    since_rpc = 12
 
     wanted: InvitationRequest
     origin: Origin = Origin()
@@ -66,7 +63,6 @@ class StartRotation(OperatorRequest, frozen=True, tag="StartRotation"):
     """Begin to rotate a secret of the hosts, unless that rotation is in progress."""
 
     result = RotationProgress
-    since_rpc = 12
 
     secret: RotatedSecret
     force: bool = False
@@ -77,13 +73,11 @@ class ReadRotation(OperatorRequest, frozen=True, tag="ReadRotation"):
     """Read how far the hosts of all datacenters have followed a rotation."""
 
     result = RotationProgress
-    since_rpc = 12
 
 
 class SurveyHosts(OperatorRequest, frozen=True, tag="SurveyHosts"):
     """List the hosts of one datacenter that have not confirmed ``generation``."""
 
     result = list[WaitingFor]
-    since_rpc = 12
 
     generation: int

@@ -23,7 +23,7 @@ class Proxies(msgspec.Struct, frozen=True):
     index: int
     proxies: tuple[ProxyStatus, ...]
     max_flows: int | None = None
-    """How many of their flows the leader keeps; ``None`` from an older one."""
+    """How many of their flows the leader keeps. Every leader sets it."""
 
 
 class Traffic(msgspec.Struct, frozen=True):
@@ -65,7 +65,6 @@ class ReadMeshRotation(OperatorRequest, frozen=True, tag="ReadMeshRotation"):
     """Read how far the mesh has moved to its active root."""
 
     result = MeshRotation
-    since_rpc = 12
 
     root: str = ""
     """Set if the primary asks about one datacenter: its active root."""
@@ -76,7 +75,6 @@ class RotateMeshRoot(OperatorRequest, frozen=True, tag="RotateMeshRoot"):
     """Replace the active root; if ``root`` is given, only if it has that ID."""
 
     result = MeshRotation
-    since_rpc = 12
 
     root: str
     origin: Origin
@@ -87,7 +85,6 @@ class RetireMeshRoots(OperatorRequest, frozen=True, tag="RetireMeshRoots"):
     """Stop trusting the roots that the active one has replaced."""
 
     result = MeshRotation
-    since_rpc = 12
 
     force: bool
     origin: Origin
@@ -96,12 +93,10 @@ class RetireMeshRoots(OperatorRequest, frozen=True, tag="RetireMeshRoots"):
 class ReportProxy(OperatorRequest, frozen=True, tag="ReportProxy"):
     """Give the leader a proxy's report.
 
-    The result is false if the leader needs more from the proxy, namely :class:`FeedTaps`. Older
-    leaders always return true, and older agents ignore it.
+    The result is false if the leader needs more from the proxy, namely :class:`FeedTaps`.
     """
 
     result = bool
-    since_rpc = 5
 
     report: ProxyReport
 
@@ -110,7 +105,6 @@ class ListProxies(OperatorRequest, frozen=True, tag="ListProxies"):
     """List the running proxies."""
 
     result = Proxies
-    since_rpc = 5
 
     index: int = 0
     """The index of the result that the caller has; if it is current, the list is left empty."""
@@ -120,7 +114,6 @@ class ReadTraffic(OperatorRequest, frozen=True, tag="ReadTraffic"):
     """Read the mesh's recent traffic."""
 
     result = Traffic
-    since_rpc = 5
 
     index: int = 0
     """As in :class:`ListProxies`."""
@@ -132,7 +125,6 @@ class ReadTrafficRows(OperatorRequest, frozen=True, tag="ReadTrafficRows"):
     """Read the recent traffic by subset or by route."""
 
     result = TrafficRows
-    since_rpc = 12
 
     by: Dimension
     service: str = ""
@@ -143,7 +135,6 @@ class ReadServiceTraffic(OperatorRequest, frozen=True, tag="ReadServiceTraffic")
     """Read the recent traffic of each service."""
 
     result = VisibleServiceTraffic
-    since_rpc = 13
 
     service: str = ""
     """Only this service."""
@@ -153,7 +144,6 @@ class ReadTrafficHistory(OperatorRequest, frozen=True, tag="ReadTrafficHistory")
     """Read the traffic of a service over time."""
 
     result = TrafficHistory
-    since_rpc = 13
 
     service: str
 
@@ -162,7 +152,6 @@ class ReadPathTraffic(OperatorRequest, frozen=True, tag="ReadPathTraffic"):
     """Read the recent requests of a service by method and path."""
 
     result = PathTraffic
-    since_rpc = 14
 
     service: str
 
@@ -171,7 +160,6 @@ class ReadTap(OperatorRequest, frozen=True, tag="ReadTap"):
     """Open or renew a tap, and take its records."""
 
     result = TapPage
-    since_rpc = 12
 
     spec: TapSpec
     node: str
@@ -183,7 +171,6 @@ class CloseTap(OperatorRequest, frozen=True, tag="CloseTap"):
     """End a tap."""
 
     result = bool
-    since_rpc = 12
 
     spec: TapSpec
 
@@ -192,6 +179,5 @@ class FeedTaps(OperatorRequest, frozen=True, tag="FeedTaps"):
     """Give the leader the requests that a proxy has collected for taps."""
 
     result = TapAssignment
-    since_rpc = 12
 
     report: TapReport

@@ -15,7 +15,6 @@ class StartMigration(OperatorRequest, frozen=True, tag="StartMigration"):
     """Check both clusters, and start a migration from Consul or replace its credentials."""
 
     result = MigrationPlan
-    since_rpc = 12
 
     consul: ConsulAccess
     accept_loss: bool = False
@@ -30,7 +29,6 @@ class RecoverMigration(OperatorRequest, frozen=True, tag="RecoverMigration"):
     """Replace the migration's revoked token with that of ``consul``. Result: ``None`` if denied."""
 
     result = MigrationPlan | None
-    since_rpc = 12
 
     consul: ConsulAccess
     resync: bool = False
@@ -41,7 +39,6 @@ class ReadMigration(OperatorRequest, frozen=True, tag="ReadMigration"):
     """Read how far the migration from Consul is."""
 
     result = MigrationStatus
-    since_rpc = 12
 
     compare: bool = False
 
@@ -50,7 +47,6 @@ class FinishMigration(OperatorRequest, frozen=True, tag="FinishMigration"):
     """Begin to take over Consul's keys and sessions."""
 
     result = MigrationStatus
-    since_rpc = 12
 
     options: CutoverOptions
     origin: Origin = SERVER
@@ -60,7 +56,6 @@ class AbortMigration(OperatorRequest, frozen=True, tag="AbortMigration"):
     """Begin to end the migration, and leave everything with Consul."""
 
     result = MigrationStatus
-    since_rpc = 12
 
     force: bool = False
     abandon: bool = False
@@ -71,6 +66,5 @@ class ForwardToConsul(OperatorRequest, frozen=True, tag="ForwardToConsul"):
     """Send a request to Consul with the caller's token. ``None`` if Consul is not the owner."""
 
     result = ForwardedResponse | None
-    since_rpc = 12
 
     request: ForwardedRequest

@@ -14,7 +14,6 @@ class BootstrapToken(OperatorRequest, frozen=True, tag="MakeFirstToken"):
     """Bootstrap ACLs: once, or again with a reset file on the leader."""
 
     result = ACLToken
-    since_rpc = 1
 
     origin: Origin
     secret: str = ""
@@ -25,7 +24,6 @@ class LogIn(OperatorRequest, frozen=True, tag="LogIn"):
     """Log in with an auth method. Result: the new ``ACLToken``."""
 
     result = ACLToken
-    since_rpc = 1
 
     method: str
     proof: str
@@ -42,7 +40,6 @@ class LogOut(OperatorRequest, frozen=True, tag="LogOut"):
     """Delete the token with this secret, if a login created it."""
 
     result = bool
-    since_rpc = 1
 
     secret: str
     origin: Origin

@@ -12,7 +12,7 @@ class NameServices(Question, frozen=True, tag="NameServices"):
 
     node_meta: Meta = ()
     needs_node_read: bool = False
-    """Ignored. Agents of 0.4.0 send it."""
+    """Ignored, and always false on the wire."""
 
 
 class ServiceInstances(Question, frozen=True, tag="ServiceInstances"):
@@ -103,10 +103,7 @@ class DumpNodes(Question, frozen=True, tag="DumpNodes"):
     """Every node with its services and checks. Value: a list of ``NodeDump``."""
 
     overview: bool = False
-    """Ask for only the names and statuses, which ``operator:read`` may see.
-
-    Older servers ignore this field.
-    """
+    """Ask for only the names and statuses, which ``operator:read`` may see."""
 
 
 class DumpNode(Question, frozen=True, tag="DumpNode"):

@@ -63,7 +63,7 @@ class ReadAudit(Question, frozen=True, tag="ReadAudit"):
     after: int | None
     limit: int
     with_older: bool = False
-    """Also the protected records before the consecutive ones. An older server has none."""
+    """Also the protected records before the consecutive ones."""
 
 
 class SearchAudit(Question, frozen=True, tag="SearchAudit"):

@@ -16,9 +16,9 @@ class ListKeys(Question, frozen=True, tag="ListKeys"):
 
     prefix: str
     after: str = ""
-    """Only keys after this one. An older server ignores it and returns more."""
+    """Only keys after this one."""
     limit: int = 0
-    """The maximum after ACL and expression filtering; 0 for all. An older server ignores it."""
+    """The maximum after ACL and expression filtering; 0 for all."""
 
 
 class NameKeys(Question, frozen=True, tag="NameKeys"):

@@ -12,7 +12,7 @@ class ListIntentions(Question, frozen=True, omit_defaults=True, tag="ListIntenti
     """All intentions. Value: a list of ``ServiceIntentions``, by destination."""
 
     only: tuple[str, str] | None = None
-    """The name and namespace of the one destination that is needed. An older server lists all."""
+    """The name and namespace of the one destination that is needed."""
 
 
 class ReadIntention(Question, frozen=True, tag="ReadIntention"):
@@ -65,9 +65,9 @@ class ReadConfigEntry(Question, frozen=True, tag="ReadConfigEntry"):
     kind: str
     name: str
     for_older_agent: bool = False
-    """Set by a server for a caller before RPC version 8; see ``older_gateways.py``."""
+    """Ignored, and always false on the wire."""
     as_stored: bool = False
-    """Without a status, and with the field that is only stored. Older servers ignore it."""
+    """Without a status, and with the field that is only stored."""
 
 
 class ListConfigEntries(Question, frozen=True, tag="ListConfigEntries"):
@@ -75,7 +75,7 @@ class ListConfigEntries(Question, frozen=True, tag="ListConfigEntries"):
 
     kind: str
     for_older_agent: bool = False
-    """As in :class:`ReadConfigEntry`."""
+    """Ignored, and always false on the wire."""
 
 
 class CompileChain(Question, frozen=True, tag="CompileChain"):

@@ -82,7 +82,7 @@ def visible_token(reader: Authorizer, token: ACLToken) -> ACLToken:
     return replace(token, secret_id=HIDDEN)
 
 
-@query(acl=_visible_token, since_rpc=2)
+@query(acl=_visible_token)
 def read_token(view: View, question: ReadToken) -> ACLToken | None:
     """See :class:`ReadToken`."""
     found = view.get(view.state.tokens, question.accessor)
@@ -96,7 +96,7 @@ def _own_token(view: View, caller: Caller, question: ReadOwnToken, _: Matches) -
     return read_own_token(view, question)
 
 
-@query(acl=During(_own_token), since_rpc=2)
+@query(acl=During(_own_token))
 def read_own_token(view: View, question: ReadOwnToken) -> ACLToken | None:
     """See :class:`ReadOwnToken`."""
     if (stored := token_of(view, question.secret)) is not None or not question.secret:
@@ -114,7 +114,7 @@ def read_own_token(view: View, question: ReadOwnToken) -> ACLToken | None:
     )
 
 
-@query(acl=public, since_rpc=10)
+@query(acl=public)
 def resolve_token(view: View, question: ResolveToken) -> ResolvedToken:
     """See :class:`ResolveToken`."""
     state = view.state
@@ -157,7 +157,7 @@ def token_of(view: View, secret: str) -> ACLToken | None:
     return token
 
 
-@query(acl=During(_visible_tokens), since_rpc=2)
+@query(acl=During(_visible_tokens))
 def list_tokens(view: View, question: ListTokens) -> list[ACLToken]:
     """See :class:`ListTokens`."""
     tokens = view.state.tokens
@@ -174,27 +174,27 @@ def _services(token: ACLToken) -> list[str]:
     return [*named, *services_of(token.templated_policies)]
 
 
-@query(acl=requires("acl"), since_rpc=2, lookup=True)
+@query(acl=requires("acl"), lookup=True)
 def read_policy(view: View, question: ReadPolicy) -> ACLPolicy | None:
     """See :class:`ReadPolicy`."""
     found: ACLPolicy | None = _find(view, view.state.policies, question.id, question.name)
     return found
 
 
-@query(acl=requires("acl"), since_rpc=2)
+@query(acl=requires("acl"))
 def list_policies(view: View, _: ListPolicies) -> list[ACLPolicy]:
     """See :class:`ListPolicies`."""
     return ordered(view.all(view.state.policies), key=lambda policy: policy.name.lower())
 
 
-@query(acl=requires("acl"), since_rpc=2)
+@query(acl=requires("acl"))
 def read_role(view: View, question: ReadRole) -> ACLRole | None:
     """See :class:`ReadRole`."""
     found = _find(view, view.state.roles, question.id, question.name)
     return None if found is None else _named(view, found)
 
 
-@query(acl=requires("acl"), since_rpc=2)
+@query(acl=requires("acl"))
 def list_roles(view: View, question: ListRoles) -> list[ACLRole]:
     """See :class:`ListRoles`."""
     roles = view.state.roles
@@ -221,25 +221,25 @@ def _visible_methods(caller: Caller, question: object, methods: list[AuthMethod]
     return [_visible_method(caller, question, method) for method in metered(methods)]
 
 
-@query(acl=_visible_method, since_rpc=2, lookup=True)
+@query(acl=_visible_method, lookup=True)
 def read_auth_method(view: View, question: ReadAuthMethod) -> AuthMethod | None:
     """See :class:`ReadAuthMethod`."""
     return view.get(view.state.auth_methods, question.name.lower())
 
 
-@query(acl=_visible_methods, since_rpc=2)
+@query(acl=_visible_methods)
 def list_auth_methods(view: View, _: ListAuthMethods) -> list[AuthMethod]:
     """See :class:`ListAuthMethods`."""
     return ordered(view.all(view.state.auth_methods), key=lambda method: method.name.lower())
 
 
-@query(acl=requires("acl"), since_rpc=2, lookup=True)
+@query(acl=requires("acl"), lookup=True)
 def read_binding_rule(view: View, question: ReadBindingRule) -> BindingRule | None:
     """See :class:`ReadBindingRule`."""
     return view.get(view.state.binding_rules, question.id)
 
 
-@query(acl=requires("acl"), since_rpc=2)
+@query(acl=requires("acl"))
 def list_binding_rules(view: View, question: ListBindingRules) -> list[BindingRule]:
     """See :class:`ListBindingRules`."""
     rules, method = view.state.binding_rules, question.method.lower()
@@ -256,7 +256,7 @@ def _permissions(_view: View, caller: Caller, question: ReadRights, _: Matches) 
     return resolve_accessor(caller.view, question.accessor, caller.settings)
 
 
-@query(acl=During(_permissions), since_rpc=2)
+@query(acl=During(_permissions))
 def read_permissions(_view: View, _: ReadRights) -> Granted:
     """A question without a token comes from a server, which may do everything."""
     return EVERYTHING

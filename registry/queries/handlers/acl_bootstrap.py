@@ -9,7 +9,7 @@ from lictor.registry.state.commands.acl.bootstrap import reset_index
 from lictor.registry.state.view import View
 
 
-@query(acl=public, since_rpc=12)
+@query(acl=public)
 def is_bootstrap_open(view: View, _: IsBootstrapOpen) -> bool:
     """See :class:`IsBootstrapOpen`."""
     state = view.state

@@ -69,7 +69,7 @@ def _visible_claims(view: View, caller: Caller, question: FindClaims, _: Matches
     return _claims(view, _authorizer(caller), question)
 
 
-@query(acl=During(_visible_claims), since_rpc=10)
+@query(acl=During(_visible_claims))
 def find_claims(view: View, question: FindClaims) -> ItemClaims:
     """See :class:`FindClaims`."""
     return _claims(view, MANAGEMENT, question)
@@ -119,7 +119,7 @@ def _authorized_run(view: View, caller: Caller, question: TryWrites, _: Matches)
     return _run(view, _authorizer(caller), question)
 
 
-@query(acl=During(_authorized_run), since_rpc=10)
+@query(acl=During(_authorized_run))
 def try_writes(view: View, question: TryWrites) -> DryRun:
     """See :class:`TryWrites`."""
     return _run(view, MANAGEMENT, question)

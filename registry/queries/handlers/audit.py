@@ -30,7 +30,7 @@ def _require_auditor(caller: Caller, _: Question, value: object) -> object:
     return value
 
 
-@query(acl=_require_auditor, since_rpc=5)
+@query(acl=_require_auditor)
 def read_audit(view: View, question: ReadAudit) -> AuditPage:
     """See :class:`ReadAudit`."""
     log, limit = view.state.audit, clamp_limit(question.limit)
@@ -44,7 +44,7 @@ def read_audit(view: View, question: ReadAudit) -> AuditPage:
     return AuditPage(log.last, [each.line for each in lines])
 
 
-@query(acl=_require_auditor, since_rpc=10)
+@query(acl=_require_auditor)
 def search_audit(view: View, question: SearchAudit) -> list[AuditMatch]:
     """See :class:`SearchAudit`."""
     _watch(view)

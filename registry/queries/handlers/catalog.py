@@ -154,14 +154,14 @@ def read_node(view: View, question: ReadNode) -> Node | None:
     return view.get(view.state.nodes, question.node.lower())
 
 
-@query(acl=acl.virtual_address, since_rpc=3, lookup=True)
+@query(acl=acl.virtual_address, lookup=True)
 def read_virtual_address(view: View, question: ReadVirtualAddress) -> str:
     """See :class:`ReadVirtualAddress`."""
     found = view.get(view.state.virtual_addresses, question.service.lower())
     return found.address if found else ""
 
 
-@query(acl=requires("operator"), since_rpc=3)
+@query(acl=requires("operator"))
 def read_usage(view: View, _: ReadUsage) -> Usage:
     """See :class:`ReadUsage`."""
     services = [row.service for row in view.all(view.state.services)]
@@ -322,7 +322,7 @@ def dump_services(view: View, _: DumpServices) -> list[CheckServiceNode]:
     return _with_checks(view, view.all(view.state.services))
 
 
-@query(acl=acl.INSTANCES, since_rpc=2, rows=DumpRows)
+@query(acl=acl.INSTANCES, rows=DumpRows)
 def kind_instances(view: View, question: KindInstances) -> list[CheckServiceNode]:
     """See :class:`KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))

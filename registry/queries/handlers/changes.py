@@ -114,7 +114,7 @@ def _snapshot(view: View, question: ReadChanges, index: int) -> ChangeEvent:
     )
 
 
-@query(acl=During(_readable), since_rpc=5)
+@query(acl=During(_readable))
 def read_changes(
     view: View,
     question: ReadChanges,

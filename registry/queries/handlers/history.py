@@ -114,7 +114,7 @@ def _status_for(
     return replace(status, largest=tuple(shown))
 
 
-@query(acl=During(_status_for), since_rpc=5)
+@query(acl=During(_status_for))
 def read_status(view: View, _: ReadHistoryStatus) -> HistoryStatus:
     """See :class:`ReadHistoryStatus`."""
     return replace(_status(view), largest=_largest(view.state.history.retained()))
@@ -169,7 +169,7 @@ def _require_object(caller: Caller, question: ListRevisions, value: list[Revisio
     return [replace(each, entry=shown_entry(caller, state, each.entry)) for each in value]
 
 
-@query(acl=_require_object, since_rpc=5)
+@query(acl=_require_object)
 def list_revisions(view: View, question: ListRevisions) -> list[Revision]:
     """See :class:`ListRevisions`."""
     state, name = view.state, question.name
@@ -236,7 +236,7 @@ def _readable_changes(caller: Caller, question: ReadTimeline, value: list[Status
     return [row for row in value if caller.authorizer.allows("node", row.node, "read")]
 
 
-@query(acl=_readable_changes, since_rpc=5)
+@query(acl=_readable_changes)
 def read_timeline(view: View, question: ReadTimeline) -> list[StatusChange]:
     """See :class:`ReadTimeline`."""
     state, name = view.state, question.service.lower()
@@ -286,7 +286,7 @@ def _plan_for(view: View, caller: Caller, question: PlanRollback, _: Matches) ->
     return RollbackPlan(to=plan.to, changes=tuple(c for c in metered(plan.changes) if sees(c.key)))
 
 
-@query(acl=During(_plan_for), since_rpc=5)
+@query(acl=During(_plan_for))
 def plan_rollback(
     view: View, question: PlanRollback, concerns: Concerns = everything
 ) -> RollbackPlan:
@@ -296,9 +296,7 @@ def plan_rollback(
     watch_history(view)
     changes, _ = key_changes(view, question.key, recurse=recurse, to=to, concerns=concerns)
     if not state.retention.fair and any(c.locked and concerns(c.key, False) for c in changes):  # noqa: FBT003
-        raise Refused(
-            "A key belongs to a lock, which a rollback spares only once all servers are upgraded"
-        )
+        raise Refused("A key belongs to a lock, and the history's limits are not written yet")
     return RollbackPlan(to=to, changes=tuple(changes))
 
 
@@ -318,7 +316,7 @@ def _events_for(view: View, caller: Caller, question: ListKeyEvents, _: Matches)
     return list_key_events(view, question, sees, visible_to(caller, "read"))
 
 
-@query(acl=During(_events_for), since_rpc=10)
+@query(acl=During(_events_for))
 def list_key_events(
     view: View,
     question: ListKeyEvents,

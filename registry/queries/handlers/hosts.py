@@ -18,7 +18,7 @@ from lictor.registry.state.store import ONLY
 from lictor.registry.state.view import View
 
 
-@query(acl=requires("operator"), since_rpc=12)
+@query(acl=requires("operator"))
 def list_hosts(view: View, question: ListHosts) -> list[HostInfo]:
     """See :class:`ListHosts`."""
     view.watch(view.state.host_statuses)
@@ -47,7 +47,7 @@ def _info(view: View, host: Host, datacenter: str) -> HostInfo:
     )
 
 
-@query(acl=requires("operator"), since_rpc=12)
+@query(acl=requires("operator"))
 def read_agent_ca(view: View, _: ReadAgentCA) -> AgentCA | None:
     """See :class:`ReadAgentCA`."""
     state = view.state
@@ -82,7 +82,7 @@ def _exposed_secrets(view: View, trust: HostTrust) -> tuple[str, ...]:
     return tuple(name for name in is_valid if is_valid[name])
 
 
-@query(acl=requires("acl"), since_rpc=12)
+@query(acl=requires("acl"))
 def list_invitations(view: View, _: ListInvitations) -> list[InvitationInfo]:
     """See :class:`ListInvitations`."""
     hosts = view.state.hosts

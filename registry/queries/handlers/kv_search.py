@@ -27,7 +27,7 @@ def _search_readable(view: View, caller: Caller, question: SearchKeys, _: Matche
     return search_keys(view, question, key_filter(caller, question.prefix))
 
 
-@query(acl=During(_search_readable), since_rpc=5)
+@query(acl=During(_search_readable))
 def search_keys(
     view: View, question: SearchKeys, sees: Callable[[str], bool] = lambda _: True
 ) -> KeySearch:

@@ -111,7 +111,7 @@ def list_intentions(view: View, question: ListIntentions) -> list[ServiceIntenti
     return ordered(view.all(view.state.intentions), key=lambda entry: (entry.name, entry.namespace))
 
 
-@query(acl=_intention, since_rpc=2)
+@query(acl=_intention)
 def read_intention(view: View, question: ReadIntention) -> list[ServiceIntentions]:
     """The intention with this legacy ID, as an entry with that one source."""
     table = view.state.intentions
@@ -163,7 +163,7 @@ def read_config_entry(view: View, question: ReadConfigEntry) -> AnyConfigEntry |
     entry = mesh_config.read_entry(view, question.kind, question.name)
     if entry is None or question.as_stored:
         return entry
-    return Statuses(view, for_older_agent=question.for_older_agent).added_to(entry)
+    return Statuses(view).added_to(entry)
 
 
 @query(
@@ -172,7 +172,7 @@ def read_config_entry(view: View, question: ReadConfigEntry) -> AnyConfigEntry |
 )
 def list_config_entries(view: View, question: ListConfigEntries) -> list[AnyConfigEntry]:
     """The config entries of a kind, with their statuses."""
-    statuses = Statuses(view, for_older_agent=question.for_older_agent)
+    statuses = Statuses(view)
     return list(map(statuses.added_to, mesh_config.list_entries(view, question.kind)))
 
 
@@ -220,7 +220,7 @@ def _linked_instances(caller: Caller, question: DumpGateway, value: list[Any]) -
     ]
 
 
-@query(acl=_linked_instances, nested=True, since_rpc=2)
+@query(acl=_linked_instances, nested=True)
 def dump_gateway(view: View, question: DumpGateway) -> list[mesh_config.LinkedInstances]:
     """A gateway's linked services with their instances."""
     return [
@@ -241,7 +241,7 @@ def _gateway_intentions(
     return _intentions(caller, ListIntentions(), seen)
 
 
-@query(acl=_gateway_intentions, since_rpc=3)
+@query(acl=_gateway_intentions)
 def gateway_intentions(view: View, question: GatewayIntentions) -> list[ServiceIntentions]:
     """The intentions that concern a gateway's linked services."""
     found = {
@@ -254,7 +254,6 @@ def gateway_intentions(view: View, question: GatewayIntentions) -> list[ServiceI
 
 @query(
     acl=rows_where(lambda caller, name: caller.authorizer.allows("service", name, "read")),
-    since_rpc=3,
 )
 def name_exported(view: View, question: NameExported) -> list[str]:
     """The names of the services that are exported to a peer."""

@@ -144,7 +144,7 @@ def _failed_over(_caller: Caller, _: FailOverQuery, _value: object) -> object:
     raise ReadElsewhere("a query fails over to another datacenter")
 
 
-@query(acl=_failed_over, since_rpc=10)
+@query(acl=_failed_over)
 def fail_over_query(_view: View, _: FailOverQuery) -> list[CheckServiceNode]:
     """Nothing: without ACLs, agents ask the other datacenter themselves."""
     return []

@@ -32,7 +32,7 @@ def _authorized(view: View, caller: Caller, question: ReadReplicated, _: Matches
     return read_replicated(view, question)
 
 
-@query(acl=During(_authorized), since_rpc=10)
+@query(acl=During(_authorized))
 def read_replicated(view: View, question: ReadReplicated) -> Batch:
     """See :class:`ReadReplicated`."""
     state, stream = view.state, question.stream

@@ -83,7 +83,7 @@ def _neighbors(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, .
     )
 
 
-@query(acl=_readable, since_rpc=3)
+@query(acl=_readable)
 def read_topology(view: View, question: ReadTopology) -> Topology:
     """See :class:`ReadTopology`."""
     calls, name = _Calls(view, question), question.service.lower()

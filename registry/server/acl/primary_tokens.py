@@ -21,18 +21,17 @@ from weakref import WeakValueDictionary
 from zlib import crc32
 
 import structlog
-from msgspec.structs import replace
 
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.encoding import pack
-from lictor.registry.errors import Overloaded, Refused, RegistryError
+from lictor.registry.errors import Overloaded, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.callers import SOURCE
 from lictor.registry.model.acl import ANONYMOUS_SECRET, ResolvedToken, secret_digest
 from lictor.registry.model.commands.acl import DeleteToken, SetToken
 from lictor.registry.model.commands.federation import SetTokenVersion
 from lictor.registry.model.operator.tokens import LogOut
-from lictor.registry.model.questions.acl import ReadOwnToken, ResolveToken
+from lictor.registry.model.questions.acl import ResolveToken
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.replication import TokenVersion
 from lictor.registry.queries.answer import Answer
@@ -236,13 +235,7 @@ class PrimaryTokens:
         question = ResolveToken(secret, identity, index)
         if len(secret) > MAX_SECRET or not can_ask(question):  # I3
             return ResolvedToken(identity=identity), 0
-        try:
-            answer = await self._read(question)
-        except Refused:  # an older server, which cannot send the policies
-            answer = await self._read(ReadOwnToken(secret))
-            is_global = answer.value is not None and not answer.value.local
-            token = replace(answer.value, secret_id="") if is_global else None
-            return ResolvedToken(token, identity), answer.index
+        answer = await self._read(question)
         return answer.value, answer.index
 
     async def _read(self, question: Question) -> Answer:

@@ -187,7 +187,7 @@ class TokenLifecycle:
         return (TRACKS_TOKENS, *own) if own or not reset_index(self._machine.state) else ()
 
     async def _record_seeds(self) -> bool:
-        """Whether they are recorded; an older server delays that."""
+        """Whether they are recorded."""
         if not all(is_used(self._machine.state, name) for name in self._seeds):
             try:
                 await self._submit(RecordSeeds(self._seeds), SERVER)

@@ -147,7 +147,7 @@ class CAJoin:
             return CADifferences(ours, theirs.trust_domain, rest)
         if not theirs.active_root_id:
             return CADifferences(ours, "", obstacles=(NO_CA,))
-        store, new, obstacles = self._store, theirs.trust_domain, []
+        store, new = self._store, theirs.trust_domain
         changes = [
             f"the root {root.id} of the primary is trusted"
             for root in theirs.roots
@@ -159,7 +159,6 @@ class CAJoin:
                 f"it waits until {name}, which has the same trust domain, is joined too"
                 for name in await self._survey.unprepared_datacenters(ours, new)
             ]
-            obstacles = self._survey.older_programs()
         changes.append("leaves are signed by an intermediate under the primary's root")
         root, signer = store.require_active()
         if signer.private_key and not signer.intermediate:
@@ -169,7 +168,7 @@ class CAJoin:
         if ours != new or root.id not in {each.id for each in theirs.roots}:
             hours = 2 * store.settings().leaf_ttl / 3600
             changes.append(f"every leaf is replaced; earlier ones are trusted for {hours:g} h more")
-        return CADifferences(ours, new, tuple(changes), tuple(obstacles))
+        return CADifferences(ours, new, tuple(changes))
 
     def _is_settled(self, theirs: CARoots) -> bool:
         """Whether the stream ``ca`` follows ``theirs`` by itself."""
@@ -227,12 +226,9 @@ class CAJoin:
         digest = trust_digest(roots, map(trust_domain, domains.accepted if domains else ()))
         if digest != self._announced[0]:
             self._announced = (digest, self._clock.now())
-        if is_renamed:
-            if names := await survey.unprepared_datacenters(ours, theirs.trust_domain):
-                self._others_lag_at = self._clock.now()
-                return f"waiting for the join of {', '.join(names)}, in the same trust domain"
-            if older := survey.older_programs():
-                return "; ".join(older)
+        if is_renamed and (names := await survey.unprepared_datacenters(ours, theirs.trust_domain)):
+            self._others_lag_at = self._clock.now()
+            return f"waiting for the join of {', '.join(names)}, in the same trust domain"
         now, since = self._clock.now(), self._announced[1]
         if now < max(since, self._others_lag_at) + TRUST_PERIOD:
             return "the proxies are told of the primary's roots"

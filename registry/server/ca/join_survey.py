@@ -6,13 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from lictor.connect.traffic.telemetry import PROXY_TTL
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.responses import CARoots
-from lictor.registry.model.server_tags import FORMAT
 
 if TYPE_CHECKING:
     from lictor.connect.traffic.telemetry import ProxyStatus
@@ -32,26 +29,6 @@ class Survey:
     datacenters: RemoteDatacenters
     proxies: Callable[[], Iterable[tuple[ProxyStatus, str]]]
     """The running proxies, each with the ``trust`` of its last report."""
-
-    def older_programs(self) -> list[str]:
-        """A sentence each for the agents and the built-in proxies that know one trust domain."""
-        agents = _listed(
-            member.name
-            for member in self._members(MemberStatus.ALIVE)
-            if not (version := member.tags.get(FORMAT, "")).isdecimal()
-            or int(version) < Since.SEVERAL_TRUST_DOMAINS
-        )
-        proxies = _listed(
-            _name(proxy)
-            for proxy, trust in self.proxies()
-            if proxy.data_plane == "builtin" and not trust
-        )
-        proxies = proxies and f"{proxies} (one that was killed is listed for {PROXY_TTL:g} s more)"
-        return [
-            f"these {what} run an older release and would refuse the new trust domain: {names}"
-            for what, names in (("agents", agents), ("proxies", proxies))
-            if names
-        ]
 
     def unconfirmed_proxies(self, digest: str) -> str:
         """The proxies that report another trust than ``digest``."""

@@ -7,9 +7,7 @@ from typing import Any, Final, Literal, TypeAlias
 import structlog
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
-from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import secret_digest
 from lictor.registry.model.apply import EntryWrite
@@ -40,7 +38,6 @@ from lictor.registry.model.commands.mesh import (
     SetIntention,
     SetServiceIntentions,
 )
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator.tokens import BootstrapToken, LogOut
 from lictor.registry.model.operator.union import RESULTS
 from lictor.registry.model.replication import Cursor
@@ -146,7 +143,7 @@ class WriteForwarder:
             return True  # so they are refused until it is joined
         if authority in state.cursors.rows or (authority == "acl" and "tokens" in streams):
             return True
-        return follows(state, authority) and self._replica.format_version >= Since.REPLICATION
+        return follows(state, authority)
 
     async def must_forward(self, call: AuthenticatableCall) -> bool:
         """Whether ``call`` must run in the primary."""
@@ -179,11 +176,6 @@ class WriteForwarder:
         if follower.health.state in {"halted", "not-federated"}:
             raise Refused(f"replication is stopped: {follower.health.status.last_error_message}")
         servers = primary.servers_for_writes()
-        if authority == "mesh" and servers.format_version < Since.REPLICATION:
-            raise Refused(
-                f'the servers of "{primary.datacenter}" {phrases.UPGRADE_FIRST}',
-                code=ErrorCode.OLDER_SERVER,
-            )
         position = follower.position
         if isinstance(call, Write) and isinstance(call.command, EntryWrite) and position:
             state = self._replica.machine.state

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Final, cast
 import structlog
 from msgspec.structs import replace
 
-from lictor import phrases
-from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Refused, RegistryError
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands.base import Origin
@@ -27,7 +25,6 @@ from lictor.registry.model.commands.federation import (
     InitializeIdentity,
     StopReplication,
 )
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.join import JoinPlan, Site
 from lictor.registry.model.operator.federation import DescribeSite, JoinPrimary, PlanJoin
 from lictor.registry.model.questions.mesh import ReadCARoots
@@ -187,15 +184,6 @@ class Joiner:
         return Comparison(steps, primary, theirs, base)
 
     async def _primary_site(self, primary: Primary, secret: str) -> Site:
-        versions = {
-            self._site.name: self._replica.format_version,
-            primary.datacenter: primary.servers().format_version,
-        }
-        for name, version in versions.items():
-            if version < Since.REPLICATION:
-                raise Refused(
-                    f'the servers of "{name}" {phrases.UPGRADE_FIRST}', code=ErrorCode.OLDER_SERVER
-                )
         try:
             site = await self._ask(primary.servers(), secret)
         except PermissionDenied as error:

@@ -9,13 +9,10 @@ from typing import Any, Final
 
 import structlog
 
-from lictor import phrases
-from lictor.error_codes import ErrorCode
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands.base import SERVER, Origin
 from lictor.registry.model.commands.federation import StopReplication
 from lictor.registry.model.federation import StreamReport
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator.federation import Replication
 from lictor.registry.model.replication import Batch, Changes, Stream
 from lictor.registry.rpc.timeouts import within
@@ -26,14 +23,17 @@ from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from .older_servers import ListReplicator
+from .own_acls import require_copies
 from .primary import Primary
-from .stream import MAX_RETRY, StreamFollower, Submit, report
+from .stream import MAX_RETRY, NeedsJoin, StreamFollower, Submit, report
 
 log = structlog.get_logger("replication")
 
 CATCH_UP_TIMEOUT: Final = 3.0
 """Seconds that a forwarded write waits to be replicated back."""
+
+JOIN_RETRY: Final = 30.0
+"""Seconds between two comparisons of ACLs that are not the primary's, which need an operator."""
 
 
 class Replicator:
@@ -66,10 +66,9 @@ class Replicator:
         }
         self._hosts = StreamFollower("hosts", replica, runtime, submit, primary)
         """Joins ``streams`` once the primary manages its hosts."""
-        self._lists: ListReplicator | None = None
+        self._retry_now = asyncio.Event()
+        """Set to compare the ACLs with the primary's again."""
         if "tokens" in self.streams:
-            healths = (self.streams["acl"].health, self.streams["tokens"].health)
-            self._lists = ListReplicator(replica, runtime.clock, submit, primary, healths)
             self.streams["tokens"].before_apply = self._await_policies
         self.adopting = asyncio.Lock()
         """Held while a stream changes from local writes to forwarded ones."""
@@ -110,8 +109,8 @@ class Replicator:
         if "acl" in self.streams:
             tasks.start(self._follow_hosts())
         try:
-            if self._lists is not None:
-                await self._lists.run()
+            if "tokens" in self.streams:
+                await self._await_copies()
                 for name in ("acl", "tokens"):
                     tasks.start(self.streams[name].run(replaces_records=True))
             elif "acl" in self.streams:
@@ -120,6 +119,20 @@ class Replicator:
             await asyncio.gather(*tasks)
         finally:
             await cancel_and_wait(*tasks)
+
+    async def _await_copies(self) -> None:
+        """Return once the streams may replace the ACLs here by the primary's."""
+        while True:
+            try:
+                await require_copies(self._replica, self._clock, self.primary)
+            except Exception as error:  # noqa: BLE001 - replication must not stop unnoticed
+                for name in ("acl", "tokens"):
+                    report(self.streams[name].health, error)
+                self._retry_now.clear()
+                delay = JOIN_RETRY if isinstance(error, NeedsJoin) else MAX_RETRY
+                await self._clock.wait(self._retry_now, until=self._clock.now() + delay)
+            else:
+                return
 
     async def _follow_hosts(self) -> None:
         """Hosts need no join: they are copied from whichever primary the ACLs come from."""
@@ -138,11 +151,6 @@ class Replicator:
     async def _prepare_hosts(self) -> None:
         """Drop a cursor from before a join or a promotion. Raises RegistryError."""
         await self._replica.confirm()
-        if self._replica.format_version < Since.HOSTS:
-            raise Refused(
-                f"hosts cannot be replicated until {phrases.UNTIL_UPGRADED_HERE}",
-                code=ErrorCode.OLDER_SECONDARY,
-            )
         state = self._machine.state
         own, acl = state.cursors.rows.get("hosts"), state.cursors.rows.get("acl")
         if own is None or acl is None:
@@ -185,11 +193,7 @@ class Replicator:
             await within(self._clock, CATCH_UP_TIMEOUT, self._catch_up(streams))
 
     async def _catch_up(self, streams: tuple[Stream, ...]) -> None:
-        if "acl" in streams and self._lists is not None and self._lists.is_copying:
-            await self._lists.copy()
-            return
-        if self._lists is not None:
-            self._lists.retry_now.set()
+        self._retry_now.set()
         for name in streams:
             if name in self.streams:
                 await self.streams[name].catch_up()

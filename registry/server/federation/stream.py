@@ -17,14 +17,12 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.federation import ApplyChanges, InitializeIdentity, StageChanges
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.federation import StreamState
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.model.replication import Batch, Changes, Cursor, StagedPart, Stream
 from lictor.registry.rpc.timeouts import within
@@ -173,11 +171,6 @@ class StreamFollower:
     async def _connect(self, *, initializes: bool) -> None:
         """Check that the primary can be followed; if ``initializes``, give it an identity."""
         await within(self._clock, TIMEOUT, self._primary.check())
-        if self._primary.servers().format_version < Since.REPLICATION:
-            raise Refused(
-                f'the servers of "{self._primary.datacenter}" {phrases.UPGRADE_FIRST}',
-                code=ErrorCode.OLDER_SERVER,
-            )
         if not (await self.head()).identity and initializes:
             command = InitializeIdentity(uuid4(self._runtime.rng))
             await within(self._clock, TIMEOUT, self._primary.for_replication().write(command))

@@ -114,7 +114,7 @@ def _addresses(
     ports, gossip = [], []
     for member in members:
         info = server_info(member.name, member.address, member.tags)
-        if info is None or info.datacenter != datacenter:
+        if info is None or info.is_outdated or info.datacenter != datacenter:
             continue
         host = host_named(state, datacenter, member.name.removesuffix(suffix))
         if host is not None and host.server:

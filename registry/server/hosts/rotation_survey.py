@@ -9,11 +9,10 @@ from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts.rotation import survey, waiting_for
-from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.format_version import Since
+from lictor.registry.membership.events import MemberStatus
 from lictor.registry.model.operator.hosts import SurveyHosts
 from lictor.registry.model.rotation import WaitingFor
-from lictor.registry.model.server_tags import FORMAT, HOST_KEY
+from lictor.registry.model.server_tags import HOST_KEY, is_outdated
 from lictor.registry.server.datacenters import RemoteDatacenters
 
 
@@ -34,7 +33,7 @@ class RotationSurvey:
         done = {key for key, it in state.host_statuses.rows.items() if it.generation >= generation}
         confirmed = {name: name in done for name in self._recorded()[self._datacenter]}
         running = {
-            member.name.lower(): _takes_part(member)
+            member.name.lower(): not is_outdated(member.tags)
             for member in self._membership.lan_members()
             if member.status is MemberStatus.ALIVE
             if member.name.lower() in confirmed or HOST_KEY not in member.tags  # else: removed
@@ -76,8 +75,3 @@ class RotationSurvey:
         for host in self._machine.state.hosts.rows.values():
             names[host.datacenter].append(host.name.lower())
         return names
-
-
-def _takes_part(member: Member) -> bool:
-    version = member.tags.get(FORMAT, "")
-    return version.isdecimal() and int(version) >= Since.HOSTS

@@ -23,7 +23,7 @@ INTERVAL: Final = 2.0
 
 
 class FeatureRoutine(StateRoutine):
-    """Enables a feature when the cluster first needs it. An older server delays that."""
+    """Enables a feature when the cluster first needs it. A format hold delays that."""
 
     name = "features"
 
@@ -43,7 +43,7 @@ class FeatureRoutine(StateRoutine):
 
 
 def _due(state: State) -> list[EnableEntryVirtualIPs]:
-    """The commands to try in turn; the second is for a cluster with older servers."""
+    """The commands to try in turn; the second is for a cluster that is held at format 10."""
     if virtual_ips.FOR_ANY_MODE in state.mesh_features.rows:
         return []
     commands = [EnableEntryVirtualIPs(any_mode=True)]

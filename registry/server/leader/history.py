@@ -26,7 +26,7 @@ from .routine import LeaderRoutine
 log = structlog.get_logger("leader")
 
 RETRY_INTERVAL: Final = 5.0
-"""Seconds between two attempts to write the limits, which older servers prevent."""
+"""Seconds between two attempts to write the limits."""
 MAX_EVENTS: Final = 256
 """In one report."""
 
@@ -134,15 +134,9 @@ class HistoryRoutine:
             await self._summarize()
 
     async def _write_limits(self) -> None:
-        """While a server is older, write only the limits that every release has."""
-        wanted = self._retention
-        basic = Retention(wanted.max_age, wanted.max_bytes, wanted.audit_max_bytes)
-        while self._machine.state.retention != wanted:
-            if await self._write(wanted):
-                continue
-            if wanted != basic != (now := self._machine.state.retention) and not now.fair:
-                await self._write(basic)
-            await self._clock.sleep(RETRY_INTERVAL)
+        while self._machine.state.retention != self._retention:
+            if not await self._write(self._retention):
+                await self._clock.sleep(RETRY_INTERVAL)
 
     async def _write(self, retention: Retention) -> bool:
         kind = SetFairRetention if retention.fair else SetRetention

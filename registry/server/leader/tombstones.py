@@ -61,7 +61,7 @@ def reaping_steps(state: State, tables: tuple[str, ...], through: int) -> list[R
 
 
 class TombstoneReaper(StateRoutine):
-    """Proposes :class:`ReapTombstones`, which is refused while a server is older."""
+    """Proposes :class:`ReapTombstones`."""
 
     name = "tombstones"
 

@@ -23,8 +23,8 @@ def _may_report(acl: PermissionCheck, request: ReportAudit) -> None:
 def _proven(state: State, request: ReportAudit) -> ReportAudit | None:
     """The requests of an anonymous report that carry a token's secret; ``None`` without any.
 
-    Older agents, and those without an agent token, report anonymously. A secret shows that the
-    sender has seen that token, and the record is attributed to no other.
+    Agents without an agent token report anonymously. A secret shows that the sender has
+    seen that token, and the record is attributed to no other.
     """
 
     def is_proven(request: AuditedRequest) -> bool:

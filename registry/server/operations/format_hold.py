@@ -9,21 +9,19 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
-from lictor.error_codes import ErrorCode
 from lictor.raft.errors import NotLeader
 from lictor.registry.backend.membership import MembershipView
-from lictor.registry.errors import InvalidRequest, Overloaded, Refused, RegistryError
-from lictor.registry.model.commands.base import SERVER, Origin
-from lictor.registry.model.commands.cluster import SetAutopilot, SetFormat
-from lictor.registry.model.format_hold import MARKED_FORMAT, FormatStatus
+from lictor.registry.errors import InvalidRequest, Overloaded, RegistryError
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.cluster import SetFormat
+from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.cluster import ChangeFormat, ReadFormat
 from lictor.registry.server.format_gate import supported_format
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.server.replica import Replica
 from lictor.registry.snapshots.service import Snapshots
-from lictor.registry.state.commands.autopilot import KEY
-from lictor.registry.state.commands.format_hold import held_format, marked, recorded_format
+from lictor.registry.state.commands.format_hold import held_format, recorded_format
 from lictor.registry.state.permissions.check import requires
 from lictor.runtime.interfaces import Clock
 
@@ -71,7 +69,7 @@ class FormatEndpoint:
             if (request.release and holds) or (status.hold and not holds):
                 await self._replica.write(SetFormat(FORMAT_VERSION, hold=holds), origin)
             elif holds and not status.hold:
-                await self._hold(status, origin)
+                await self._replica.write(SetFormat(status.format, hold=True), origin)
         return self._status()
 
     def lead(self) -> None:
@@ -91,22 +89,6 @@ class FormatEndpoint:
             hold=bool(held),
             older_servers=tuple(sorted(older)),
         )
-
-    async def _hold(self, status: FormatStatus, origin: Origin) -> None:
-        if status.supported < MARKED_FORMAT:
-            raise Refused(
-                f"a hold needs every server up, with format {MARKED_FORMAT} or later; "
-                f"check {', '.join(status.older_servers)}",
-                code=ErrorCode.UPGRADE_INCOMPLETE,
-            )
-        if status.format > MARKED_FORMAT:
-            await self._replica.write(SetFormat(status.format, hold=True), origin)
-            return
-        settings = self._replica.machine.state.autopilot.rows.get(KEY)
-        if settings is None or not await self._replica.write(
-            SetAutopilot(marked(settings, holds=True), settings.modify_index), origin
-        ):
-            raise Overloaded("autopilot's configuration is being written; try again")
 
     async def _record_rise(self) -> None:
         """Without the record, an older server could start and silently drop newer fields."""

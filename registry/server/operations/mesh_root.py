@@ -13,11 +13,9 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from lictor.connect.traffic.telemetry import TOKEN_DENIED, ProxyStatus, trust_digest
-from lictor.error_codes import ErrorCode
 from lictor.registry.acl.permissions import denial
-from lictor.registry.errors import InvalidRequest, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.membership.events import MemberStatus
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.mesh_rotation import MeshRotation
 from lictor.registry.model.operator.agents import AgentReport, Agents, ListAgents
 from lictor.registry.model.operator.mesh import ReadMeshRotation, RetireMeshRoots, RotateMeshRoot
@@ -58,7 +56,7 @@ def lagging_agents(reports: Iterable[AgentReport], root: str) -> tuple[list[str]
         elif report.state in {"denied", "silent"}:
             down.append(f"{report.node} sends no reports; check its agent token")
         elif roots is None:
-            down.append(f"{report.node} runs an older release")
+            down.append(f"{report.node} runs release 0.5.0 or earlier, and is refused")
         elif set(roots) - {root}:
             waiting.append(f"{report.node} has leaves of an old root")
     return waiting, down
@@ -103,10 +101,6 @@ class MeshRootEndpoint:
     @operation(acl=_may_rotate, at="leader", consul_owns=consul_owned.CA)
     async def rotate(self, request: RotateMeshRoot, sender: Sender) -> MeshRotation:
         """Create a new root, unless a rotation is running or has replaced the given one."""
-        if self._replica.format_version < Since.ROOT_RETIREMENT:
-            raise InvalidRequest(
-                "some servers run an older release; upgrade them first", code=ErrorCode.OLDER_SERVER
-            )
         found = await self._progress(sender)
         if found.retiring:
             return found

@@ -139,16 +139,13 @@ class PromotionEndpoint:
     ) -> tuple[list[str], list[str]]:
         """The objections, and a warning for each other datacenter that does not answer."""
         others: dict[str, Standing] = {}
-        found, silent = [], []
+        silent = []
 
         async def visit(name: str) -> None:
             try:
                 others[name] = await self._ask(name)
             except RegistryError as error:
-                if error.code is ErrorCode.OLDER_SERVER:
-                    found.append(f"{name} runs an older release, and cannot follow a promotion")
-                else:
-                    silent.append(f"{name} did not answer, and follows when it is back: {error}")
+                silent.append(f"{name} did not answer, and follows when it is back: {error}")
 
         names = {it.datacenter for it in self._membership.areas()} - {self._name, self._view.name}
         reaches, *_ = await asyncio.gather(self._reaches_primary(), *map(visit, sorted(names)))
@@ -161,7 +158,7 @@ class PromotionEndpoint:
         indexes = own.indexes | {each.stream: each.index for each in positions if each}
         needed = ("acl", "tokens", "mesh") if "acl" in replicator.streams else ("mesh",)
         own = replace(own, indexes=indexes, reaches_primary=reaches)
-        return [*objections(own, others, needed=needed), *sorted(found)], sorted(silent)
+        return list(objections(own, others, needed=needed)), sorted(silent)
 
     async def _authorize_in_primary(self, replicator: Replicator, sender: Sender) -> None:
         """A running primary is deposed only by one of its own managers. Raises PermissionDenied."""

@@ -36,8 +36,8 @@ NO_REQUESTS: Final = (
     "`{command}` also counts calls that reach no sidecar."
 )
 HAS_OTHER: Final = (
-    "The row * has the other requests: there are too many paths, theirs is invalid or too long, or "
-    "a sidecar is of an older release. `{command}` shows them."
+    "The row * has the other requests: there are too many paths, or theirs is invalid or too long. "
+    "`{command}` shows them."
 )
 
 _COUNTS: Final = msgspec.msgpack.Decoder(list[int])
@@ -66,7 +66,7 @@ class PathTable:
     def add(self, report: ProxyReport, owner: Owner, now: float) -> None:
         """Add a valid report."""
         service, began = report.service, now - min(report.seconds, WINDOW)
-        counts, total = report.paths or _without_paths(report), self._totals.rows.get(service, ())
+        counts, total = report.paths, self._totals.rows.get(service, ())
         if counts or total:  # a period without requests lowers the rate
             self._totals.put(service, _added(total, counts, began, now), owner)
         for each in counts:
@@ -88,21 +88,6 @@ class PathTable:
         """A copy of the rows of ``service``, and last its total, as ``OTHER``."""
         rows = {key: slots for (name, key), slots in self._rows.rows.items() if name == service}
         return rows | {OTHER: self._totals.rows.get(service, ())}
-
-
-def _without_paths(report: ProxyReport) -> list[PathCount]:
-    """The requests in the report of an older sidecar or agent."""
-    return [
-        PathCount(
-            method=OTHER[0],
-            path=OTHER[1],
-            requests=edge.requests,
-            failures=edge.failures,
-            fine_latencies=edge.fine_latencies,
-        )
-        for edge in report.edges
-        if (edge.destination, edge.protocol, edge.direction) == (report.service, "http", "inbound")
-    ]
 
 
 def _added(

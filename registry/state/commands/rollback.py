@@ -58,7 +58,7 @@ def resolve(state: State, index: int, time: int = 0, *, one_record: bool = False
         RegistryError: there is no history, or it does not have that index.
     """
     if not state.retention.max_bytes:
-        raise Refused("The history is off: history.enabled is false, or a server is not upgraded")
+        raise Refused("The history is off: history.enabled is false")
     index = state.history.resolve(index, time, now=state.index)
     if index < state.history.extent.floor and not one_record:
         raise state.history.gone()

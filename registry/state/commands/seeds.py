@@ -61,7 +61,7 @@ def record_seeds(tx: Transaction, command: RecordSeeds) -> bool:
 def record_revocation(tx: Transaction, token: ACLToken) -> None:
     """Remember a deleted management token: a server that has not led yet may have its secret."""
     used, name = tx.state.seeds.rows.get(ONLY), token_seed(token.secret_id)
-    if used is None:  # an older server may be applying this entry too
+    if used is None:  # as in a log from before format 10
         return
     manages = any(link.id == MANAGEMENT_ID for link in token.policies)
     if manages and not token.auth_method and not is_used(tx.state, name):

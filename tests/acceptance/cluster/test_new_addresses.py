@@ -14,11 +14,8 @@ from support.namespaces import Namespace
 from support.polling import wait_for
 from support.process_cluster import FAST, ProcessCluster, named, put
 from support.processes import lictor_command
-from support.releases import export, python_of
 
 RETRY_SECONDS = 2.0
-WITHOUT_MOVES = "e2d1f713"
-"""Release 0.5.0."""
 
 
 class Writer(BackgroundClients):
@@ -203,31 +200,3 @@ def test_a_client_is_not_ready_once_its_host_has_lost_its_address(tmp_path):
 
     with closing(Namespace()) as inside:
         inside(lose_address)
-
-
-@pytest.mark.release
-@pytest.mark.needs_history
-def test_a_server_is_ready_once_servers_of_an_older_release_have_its_address(tmp_path):
-    export(WITHOUT_MOVES, source := tmp_path / "release")
-    older, hosts = [*python_of(source), "-m", "lictor.cli.main"], Hosts()
-    with ProcessCluster(tmp_path, 3, command=older) as cluster:
-        place(cluster, hosts)
-        server = cluster.start().followers()[0]
-        server.stop()
-        server.command = lictor_command()
-        server.launch()
-        until_ready([server])
-
-        server.stop()
-        hosts.move(server)
-        server.launch()
-        until_ready([server], seconds=120.0)
-
-        for other in cluster.servers:
-            assert {it["Name"]: it["Addr"] for it in other.get("/v1/agent/members")} == {
-                each.name: each.host for each in cluster.servers
-            }
-        leader = cluster.leader()
-        assert leader is not server
-        leader.kill()
-        wait_for("a write", lambda: put(server, "after", "1"))

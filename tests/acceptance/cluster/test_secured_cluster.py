@@ -19,6 +19,7 @@ from support.processes import Agent, lictor_command
 
 from lictor.cli.main import run
 from lictor.raft.transport.frames import Hello, control_frame
+from lictor.raft.transport.handshake import RAFT_VERSIONS
 
 VERIFY = ("verify_incoming = true", "verify_outgoing = true", "verify_server_hostname = true")
 
@@ -223,7 +224,7 @@ def knock(port: int, secured: ssl.SSLContext | None) -> bytes:
 
 
 def handshake_reply(stream: socket.socket) -> bytes:
-    stream.sendall(control_frame(Hello("dc1", 1, 1, "127.0.0.1:1")))
+    stream.sendall(control_frame(Hello("dc1", 1, 1, "127.0.0.1:1", *RAFT_VERSIONS)))
     return stream.recv(4096)
 
 

@@ -23,6 +23,7 @@ from support.processes import Agent
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import SnapshotHeader
 from lictor.raft.transport.frames import CONTROL, Fetch, Hello, control_frame
+from lictor.raft.transport.handshake import RAFT_VERSIONS
 from lictor.registry.rpc.codec import (
     HEAD,
     PREFACE,
@@ -33,6 +34,7 @@ from lictor.registry.rpc.codec import (
     split,
 )
 from lictor.registry.rpc.protocol import Returned, ServerStatus, Status
+from lictor.registry.rpc.versions import VERSIONS
 
 SOURCES = [f"127.0.0.{number}" for number in range(2, 12)]
 ROUNDS = 60
@@ -41,7 +43,7 @@ GROWTH = 16 * 1024 * 1024
 """Bytes that a server may keep of all this: allocators hold on to what they may use again."""
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-HANDSHAKE = PREFACE + handshake_frame(Hello("dc1", 0, 0, ""))
+HANDSHAKE = PREFACE + handshake_frame(Hello("dc1", 0, 0, "", *VERSIONS))
 
 
 class RawClients:
@@ -129,7 +131,7 @@ def refused(agent: Agent) -> dict[str, float]:
 
 def bad_inputs(clients: RawClients, raft_id: int) -> list[Callable[[], None]]:
     noise = random.Random(7).randbytes(100_000)
-    hello = control_frame(Hello("dc1", 77, raft_id, "127.0.0.1:1"))
+    hello = control_frame(Hello("dc1", 77, raft_id, "127.0.0.1:1", *RAFT_VERSIONS))
     fetch = control_frame(Fetch(SnapshotHeader(5, 1, Configuration((77,))), 0))
     return [
         lambda: clients.send(noise),
@@ -140,7 +142,7 @@ def bad_inputs(clients: RawClients, raft_id: int) -> list[Callable[[], None]]:
         lambda: clients.send(control_frame(Hello("dc7", 77, raft_id, ""))),
         lambda: clients.send(control_frame(Hello("dc1", 77, raft_id, "", 8, 9))),
         lambda: clients.send(PREFACE + handshake_frame(Hello("dc7", 0, 0, ""))),
-        lambda: clients.send(PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 8, 9))),
+        lambda: clients.send(PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 98, 99))),
         lambda: clients.send(hello, fetch * 200),
         lambda: clients.send(hello, struct.pack(">IBB", 8_000_000, 1, 2) + noise),
         lambda: clients.send(HANDSHAKE, HEAD.pack(8_000_000, 1) + noise),

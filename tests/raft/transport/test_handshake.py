@@ -146,10 +146,10 @@ def test_the_newest_common_version_is_negotiated(one, other, spoken):
 
 def test_without_a_common_version_both_ranges_are_named():
     opens, accepts = (
-        make_handshake(versions=Versions(1, 2)),
         make_handshake(versions=Versions(3, 3)),
+        make_handshake(versions=Versions(1, 2)),
     )
-    with pytest.raises(Rejected, match="it speaks versions 1 to 2, this side speaks version 3"):
+    with pytest.raises(Rejected, match="it speaks version 3, this side speaks versions 1 to 2"):
         meet(opens, accepts)
 
 

@@ -24,7 +24,7 @@ from lictor.raft.transport.frames import (
     frame,
     message_frame,
 )
-from lictor.raft.transport.handshake import Versions
+from lictor.raft.transport.handshake import OUTDATED, RAFT_VERSIONS, Versions
 from lictor.raft.transport.stream import FRAMES_PER_STEP, Stream
 from lictor.raft.transport.tcp import LINKS_LIMIT, PEERS_LIMIT, STREAMS_PER_PEER
 from lictor.runtime.admission import (
@@ -93,17 +93,16 @@ def test_a_rejected_member_is_logged_once_on_both_sides():
         return [(line["event"], line["detail"]) for line in lines]
 
     ours, theirs = {"versions": Versions(1, 1)}, {"versions": Versions(2, 3)}
-    both = "it speaks version 1, this side speaks versions 2 to 3"
     assert sorted(pair(ours, theirs, scenario)) == [
-        ("stream not opened", f"refused: {both}"),
-        ("stream refused", both),
+        ("stream not opened", f"refused: {OUTDATED}"),
+        ("stream refused", OUTDATED),
     ]
 
 
 @with_member(keys=[KEY])
 async def test_a_peer_without_the_key_cannot_inject_messages(world, me):
     heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
-    for first in (HELLO, Hello("test", 2, 1, "", nonce=b"n" * 32), Welcome()):
+    for first in (HELLO, Hello("test", 2, 1, "", *RAFT_VERSIONS, nonce=b"n" * 32), Welcome()):
         there = await raw_peer(world, control_frame(first), heartbeat)
         assert there.lost.is_set()
     assert me.stepped == []
@@ -119,10 +118,10 @@ WRONG = {
     ),
     "other frames": (struct.pack(">IBB", 90, 9, CONTROL), Reason.MALFORMED),
     "another cluster": (control_frame(Hello("other", 2, 1, "")), Reason.CLUSTER),
-    "another member": (control_frame(Hello("test", 2, 5, "")), Reason.MEMBER),
+    "another member": (control_frame(Hello("test", 2, 5, "", *RAFT_VERSIONS)), Reason.MEMBER),
     "another version": (control_frame(Hello("test", 2, 1, "", 8, 9)), Reason.VERSION),
     "a long address": (control_frame(Hello("test", 2, 1, "x" * 1000)), Reason.MALFORMED),
-    "an odd member": (control_frame(Hello("test", 2**63, 1, "")), Reason.MALFORMED),
+    "an odd member": (control_frame(Hello("test", 2**63, 1, "", *RAFT_VERSIONS)), Reason.MALFORMED),
     "half a greeting": (control_frame(HELLO)[:-1], Reason.SILENT),
     "nothing": (b"", Reason.SILENT),
     "no message": (control_frame(HELLO) + frame(MESSAGE, b"\xc0"), Reason.MALFORMED),
@@ -160,7 +159,7 @@ async def test_a_slow_handshake_times_out(world, me):
 async def test_a_member_connects_while_pending_handshakes_are_at_the_limit(world, me):
     crowd = [await raw_peer(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
     there = await raw_peer(world, control_frame(HELLO))
-    assert there.answer == Welcome()
+    assert there.answer == Welcome(RAFT_VERSIONS.newest)
     assert sum(each.lost.is_set() for each in crowd) >= 1
     assert len(me.transport._arrivals.handshaking) <= PENDING_LIMIT
 
@@ -168,7 +167,7 @@ async def test_a_member_connects_while_pending_handshakes_are_at_the_limit(world
 @with_member()
 async def test_one_source_cannot_exhaust_the_handshake_slots(world, me):
     crowd = [
-        await raw_peer(world, control_frame(Hello("test", number, 1, "")))
+        await raw_peer(world, control_frame(Hello("test", number, 1, "", *RAFT_VERSIONS)))
         for number in range(1, STREAMS_PER_SOURCE + 51)
     ]
     assert sum(each.lost.is_set() for each in crowd) == 50
@@ -192,7 +191,9 @@ async def test_unknown_members_do_not_accumulate(world, me):
     refused = 0
     for number in range(1, PEERS_LIMIT + 20):
         there = await raw_peer(
-            world, control_frame(Hello("test", number, 1, "")), host=f"s{number // 90}"
+            world,
+            control_frame(Hello("test", number, 1, "", *RAFT_VERSIONS)),
+            host=f"s{number // 90}",
         )
         refused += isinstance(there.answer, Refused)
     assert refused == 19
@@ -281,7 +282,7 @@ async def test_snapshot_chunks_are_fetched_sequentially(world, me):
 async def test_frames_that_never_end_hold_few_bytes_together(world, me):
     begun = struct.pack(">IBB", 60_000, 1, MESSAGE) + bytes(50_000)
     crowd = [
-        await raw_peer(world, control_frame(Hello("test", number, 1, "")), begun)
+        await raw_peer(world, control_frame(Hello("test", number, 1, "", *RAFT_VERSIONS)), begun)
         for number in range(1, 6)
     ]
     assert [each.lost.is_set() for each in crowd] == [False, False, False, True, True]
@@ -298,7 +299,7 @@ async def test_the_stream_with_the_largest_buffer_is_closed_first(world, me):
     crowd = [
         await raw_peer(
             world,
-            control_frame(Hello("test", number, 1, "")),
+            control_frame(Hello("test", number, 1, "", *RAFT_VERSIONS)),
             struct.pack(">IBB", 200_000, 1, MESSAGE) + bytes(size),
         )
         for number, size in enumerate((170_000, 20_000), 1)
@@ -311,7 +312,9 @@ async def test_the_stream_with_the_largest_buffer_is_closed_first(world, me):
 def test_more_frames_than_one_step_takes_are_all_handed_on():
     handed = []
     stream = Stream(lambda _, frames: handed.append(len(frames)), lambda _: None, now=lambda: 0.0)
-    stream.data_received(control_frame(Hello("test", 2, 1, "")) * (2 * FRAMES_PER_STEP + 1))
+    stream.data_received(
+        control_frame(Hello("test", 2, 1, "", *RAFT_VERSIONS)) * (2 * FRAMES_PER_STEP + 1)
+    )
     assert handed == [FRAMES_PER_STEP, FRAMES_PER_STEP, 1]
 
 
@@ -327,4 +330,4 @@ async def test_a_thousand_unauthenticated_peers_leave_no_state(world, me):
     assert not me.transport._streams
     assert not me.transport._tasks
     there = await raw_peer(world, control_frame(HELLO))
-    assert there.answer == Welcome()
+    assert there.answer == Welcome(RAFT_VERSIONS.newest)

@@ -22,6 +22,7 @@ from lictor.raft.transport.frames import (
     frame,
     message_frame,
 )
+from lictor.raft.transport.handshake import RAFT_VERSIONS
 from lictor.raft.transport.snapshot_fetch import CHUNK_BYTES
 from lictor.runtime.admission import PENDING_LIMIT
 
@@ -101,7 +102,7 @@ async def test_unsent_messages_are_reported_and_only_the_newest_are_queued(world
     ("hello", "reason"),
     [
         (Hello("other", 2, 1, ""), "another cluster"),
-        (Hello("test", 2, 9, ""), "this address belongs to another member"),
+        (Hello("test", 2, 9, "", *RAFT_VERSIONS), "this address belongs to another member"),
         (Welcome(), "a stream must begin with a handshake"),
     ],
 )
@@ -232,6 +233,6 @@ def test_arbitrary_bytes_do_not_crash_a_member(junk, at, established):
         broken = frame[:at] + junk + frame[at + len(junk) :]
         await raw_peer(world, *([control_frame(HELLO)] if established else []), broken)
         there = await raw_peer(world, control_frame(HELLO))
-        assert there.answer == Welcome()
+        assert there.answer == Welcome(RAFT_VERSIONS.newest)
 
     play(story)

@@ -8,7 +8,6 @@ from support import churn
 from support.catalog import check, node, policy, service, token, uid
 from support.soak import sample
 
-from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotBootstrapped, NoToken, RegistryError
 from lictor.registry.limits import workers
 from lictor.registry.model.acl import Link, ServiceIdentity
@@ -209,14 +208,6 @@ async def test_a_new_token_can_block_on_a_server_that_has_not_yet_applied_it(clu
     cluster.servers["s1"].lags = True
     [question] = fleet(cluster, 3, tokens=1)
     assert len((await client.read(question, index=1)).value) == 3
-
-
-@with_client(versions=Versions(1, 6))
-async def test_an_older_peer_gets_whole_results(cluster, client):
-    waiting = await watchers(client, fleet(cluster, 30, tokens=2))
-    register(cluster, 7, "critical")
-    for answer in await waiting:
-        assert (answer.rows, answer.body) == (None, attached(cluster).answers.get(WEB).body)
 
 
 @pytest.mark.slow

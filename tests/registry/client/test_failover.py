@@ -6,7 +6,6 @@ import ssl
 import pytest
 from structlog.testing import capture_logs
 
-from lictor.raft.transport.handshake import Versions
 from lictor.registry.agent.cache import Cache
 from lictor.registry.client import server_connection
 from lictor.registry.client.server_list import ServerList
@@ -15,7 +14,7 @@ from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.codec import encoded, returned
-from lictor.registry.rpc.protocol import Reading, Redirect, Status, Write
+from lictor.registry.rpc.protocol import Reading, Redirect, Status
 
 from .scenario import value, warm, with_client
 
@@ -141,24 +140,6 @@ async def test_failover_retries_reads_and_only_unapplied_writes(cluster, client)
     words = "^rpc error: .*:8300"
     with pytest.raises(NoLeader, match=words):
         await value(client, "other")
-
-
-@with_client("s1", "s2", "s3", versions=Versions(1, 1))
-async def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on(cluster, client):
-    """They end the connection, or know no way to their own datacenter."""
-    calls = []
-
-    async def elsewhere(call):
-        calls.append(call)
-        return Redirect("10.0.0.9:8300")
-
-    servers = {server.address: server for server in cluster.servers.values()}
-    away, follower, _ = client._failover.servers_for(Status())
-    cluster.world.crash(servers[away].host)
-    servers[follower].handle = elsewhere
-    await client.write(SetKey("a", b"1"), SERVER)
-    assert [type(call) for call in calls] == [Write]
-    assert len(cluster.log) == 1
 
 
 @with_client("s1", "s2")

@@ -14,7 +14,7 @@ AGENTS = 5000
 
 
 def event(change, name):
-    return MemberEvent(change, SimpleNamespace(name=name, tags={"role": "node", FORMAT: "8"}))
+    return MemberEvent(change, SimpleNamespace(name=name, tags={"role": "node", FORMAT: "13"}))
 
 
 def test_thousands_of_agents_with_one_fault():

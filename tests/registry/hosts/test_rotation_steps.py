@@ -94,7 +94,9 @@ def test_the_root_that_an_adoption_prepared_is_taken():
 def test_nothing_is_retired_while_a_host_is_missing_unless_forced(secret):
     for stage in stages(secret)[1:3]:
         assert steps.may_advance(stage.trust, [], hosts=5, now=0, silence=0)
-        assert passed_over(stage, now=1000 * DAY) == set()
+        assert passed_over(stage, now=1000 * DAY) == (
+            {"older"} if secret == "gossip-key" else set()
+        )
     for stage in stages(secret, forced=True)[1:4]:
         assert passed_over(stage, silence=0) == {"down", "older", "unmanaged"}
         assert passed_over(stage) == REASONS - {"unreachable"}
@@ -110,7 +112,7 @@ def test_nothing_holds_back_the_renewal_of_the_root_until_it_expires():
     assert passed_over(use, now=later) == {"down", "pending"}
     assert passed_over(use, now=EXPIRY - DAY) == REASONS
     assert not steps.is_root_due(done.trust, now=EXPIRY)
-    assert passed_over(stages("gossip-key")[1], now=DUE) == {"down", "pending"}
+    assert passed_over(stages("gossip-key")[1], now=DUE) == {"down", "older", "pending"}
 
 
 def test_one_clock_retires_nothing():
@@ -130,7 +132,7 @@ def test_a_removal_repeats_the_rotation_of_a_secret_that_the_host_may_know():
 
 def test_the_survey_gives_each_missing_host_its_reason():
     confirmed = {"done": True, "left": True, "slow": False, "off": False, "old": False}
-    running = {"done": True, "slow": True, "old": False, "guest": True}
+    running = {"done": True, "slow": True, "old": False, "guest": True, "old guest": False}
     found = {each.reason: each.names for each in steps.survey("dc1", confirmed, running)}
     assert found == {
         "pending": ("slow",),

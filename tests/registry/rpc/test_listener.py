@@ -10,18 +10,19 @@ from support.protocols import Recorder
 from support.scenarios import in_world
 
 from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Hello, Proof
-from lictor.raft.transport.handshake import Versions
+from lictor.raft.transport.handshake import OUTDATED, Versions
 from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.codec import HEAD, PREFACE, frame, handshake_frame, result_of, returned
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.protocol import Renew
+from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 
 from ..calls import PORT, calling, make_handshake, refusals, served
 
 KEY, OTHER = b"k" * 32, b"o" * 32
-HELLO = handshake_frame(Hello("dc1", 0, 0, ""))
+HELLO = handshake_frame(Hello("dc1", 0, 0, "", *VERSIONS))
 
 
 async def handle(call):
@@ -70,9 +71,14 @@ async def test_agents_of_neighbouring_versions_call_each_other(world):
     address, _ = await served(world, handle, versions=Versions(1, 2))
     assert await ask(world, address, versions=Versions(1, 1)) == "x"
     assert await ask(world, address, versions=Versions(2, 3)) == "x"
-    assert await ask(world, address, versions=Versions(3, 4)) == (
-        "refused: it speaks versions 3 to 4, this side speaks versions 1 to 2"
-    )
+    assert await ask(world, address, versions=Versions(3, 4)) == OUTDATED
+
+
+@in_world(seed=1)
+async def test_an_agent_of_release_0_5_0_is_told_how_to_upgrade(world):
+    address, _ = await served(world, handle)
+    assert await ask(world, address, versions=Versions(1, 15)) == "x"
+    assert await ask(world, address, versions=Versions(1, 14)) == f"refused: {OUTDATED}"
 
 
 PAYLOADS = {
@@ -113,7 +119,7 @@ async def test_a_peer_without_the_key_cannot_call(world):
 
     await served(world, never, KEY)
     call = frame(1, Renew("x"))
-    for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", nonce=b"n" * 32))):
+    for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", *VERSIONS, nonce=b"n" * 32))):
         there = await raw_peer(world, PREFACE + hello + call)
         await asyncio.wait_for(there.lost.wait(), 1.0)
     assert called == []

@@ -16,11 +16,9 @@ from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotFound, Overloaded, Refused, Unavailable
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.kv import SetKey
-from lictor.registry.model.commands.mesh import ReplaceIntention
-from lictor.registry.model.operator.cluster import ListKeyrings
-from lictor.registry.model.questions.catalog import ReadUsage, ServiceHealth
+from lictor.registry.model.operator.cluster import CheckRestore
+from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.registry.model.questions.kv import ReadKey
-from lictor.registry.model.questions.mesh import DumpGateway
 from lictor.registry.model.questions.wrappers import Filtered
 from lictor.registry.model.records import KVEntry
 from lictor.registry.rpc import connection
@@ -40,10 +38,10 @@ from lictor.registry.rpc.codec import (
     returned,
     split,
     value_of,
-    watch_call,
 )
 from lictor.registry.rpc.pool import PING_AFTER, PING_TIMEOUT
 from lictor.registry.rpc.protocol import (
+    AuthenticatedCall,
     Failed,
     Forward,
     Operate,
@@ -51,11 +49,9 @@ from lictor.registry.rpc.protocol import (
     Redirect,
     Renew,
     Returned,
-    SignLeaf,
     Status,
     Write,
 )
-from lictor.registry.rpc.versions import is_known
 
 from ..calls import PORT, calling, served
 
@@ -189,30 +185,12 @@ async def test_an_answer_may_be_longer_than_a_question(world):
     await callers.close()
 
 
-@in_world(seed=1)
-async def test_an_older_release_gets_an_error_for_an_oversized_result(world):
-    """It would end the connection, and with it every other call."""
-
-    async def handle(call):
-        return returned(bytes(FRAME_LIMIT + 1))
-
-    address, _ = await served(world, handle)
-    callers = calling(world, versions=Versions(1, 1))
-    outcome = await callers.call(address, Renew("x"))
-    assert isinstance(outcome, Failed)
-    assert outcome.kind == "TooLarge"
-    await callers.close()
-
-
 @pytest.mark.parametrize(
     "call",
     [
-        Operate(ListKeyrings()),
-        Write(ReplaceIntention(), SERVER),
-        Forward("dc2", Write(ReplaceIntention(), SERVER)),
-        Forward("dc2", SignLeaf("")),
-        reading_call(Filtered(DumpGateway("g"), "x"), mode="default", index=0, wait=0.0),
-        watch_call(DumpGateway("g"), index=0, as_of=0),
+        Operate(CheckRestore("id", "dc1", "", ())),
+        Forward("dc2", Operate(CheckRestore("id", "dc1", "", ()))),
+        AuthenticatedCall("secret", Operate(CheckRestore("id", "dc1", "", ()))),
     ],
 )
 @in_world(seed=1)
@@ -222,18 +200,12 @@ async def test_an_older_release_is_not_sent_unsupported_calls(world, *, call):
     async def handle(call):
         return returned(None)
 
-    address, _ = await served(world, handle, versions=Versions(1, 1))
+    address, _ = await served(world, handle, versions=Versions(1, 15))
     callers = calling(world)
     with pytest.raises(Refused, match="of an older release"):
         await callers.call(address, call)
     assert isinstance(await callers.call(address, Renew("x")), Returned)
     await callers.close()
-
-
-@pytest.mark.parametrize("question", [ReadUsage(), ServiceHealth("web", merged=True)])
-def test_each_protocol_version_supports_its_calls(question):
-    call = Forward("dc2", reading_call(question, mode="default", index=0, wait=0.0))
-    assert [is_known(call, version) for version in (1, 2, 3)] == [False, False, True]
 
 
 @in_world(seed=1)

@@ -13,6 +13,7 @@ from support.protocols import Recorder
 
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import Hello, Refused, control_frame, decode_control
+from lictor.raft.transport.handshake import RAFT_VERSIONS
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.codec import PREFACE, result_of, returned
@@ -190,7 +191,7 @@ class Port:
         transport, peer = await self.network(theirs).connect_stream(
             Recorder, host, int(port), timeout=1.0
         )
-        transport.write(control_frame(Hello("dc1", 2, 1, "")))
+        transport.write(control_frame(Hello("dc1", 2, 1, "", *RAFT_VERSIONS)))
         await asyncio.sleep(1.0)
         transport.abort()
         taken = [stream for stream in self.streams if stream.received]

@@ -1,9 +1,7 @@
 """Lookups by private index or rank find what a scan would, in its order, also after a restore."""
 
-import msgspec
 import pytest
 from support.catalog import SECOND, Log, node, service, session, source_intention, token, uid
-from support.simulated_acl import ROOT, with_acls
 
 from lictor.registry.model.commands.acl import ExpireTokens, SetToken
 from lictor.registry.model.commands.catalog import RegisterEntity
@@ -12,7 +10,7 @@ from lictor.registry.model.commands.mesh import ReplaceIntention, SetIntention
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation, NodeOperation
 from lictor.registry.model.questions.catalog import AddressOwner, FindAddress
-from lictor.registry.model.questions.mesh import ListIntentions, ReadIntention
+from lictor.registry.model.questions.mesh import ReadIntention
 from lictor.registry.model.questions.wrappers import At
 from lictor.registry.state.declarations import COMMANDS
 
@@ -72,22 +70,3 @@ def test_lock_delays_survive_a_failed_transaction_and_leave_a_fork_alone():
     log.commit(DestroySession(uid(1)))
     assert log.state.lock_delays == {"b": 35 * SECOND}
     assert fork.lock_delays == {"a": 15 * SECOND}
-
-
-def test_an_older_server_takes_the_question_for_one_destination_as_that_for_all():
-    released = msgspec.defstruct("ListIntentions", [], tag=True)
-    encoded = msgspec.msgpack.encode(ListIntentions(("db", "default")))
-    assert msgspec.msgpack.decode(encoded, type=released) == released()
-
-
-@with_acls(1)
-async def test_an_exact_intention_is_picked_from_the_list_of_an_older_server(cluster, monkeypatch):
-    monkeypatch.setattr(
-        "lictor.registry.http.api.intentions.crud.ListIntentions", lambda _: ListIntentions()
-    )
-    for number, name in enumerate(("*", "api", "db")):
-        await cluster.apply(SetIntention(name, source_intention("web", legacy_id=uid(number))))
-    path = "/v1/connect/intentions/exact?source=web&destination=db"
-    await cluster.call("c", "PUT", path, {"Action": "deny"}, token=ROOT)
-    found = await cluster.call("c", "GET", path, token=ROOT)
-    assert (found["ID"], found["Action"]) == (uid(2), "deny")

@@ -8,7 +8,6 @@ import re
 import sys
 
 import pytest
-from msgspec.structs import replace
 from support.cases.acl_login_cases import method
 from support.host_records import adoption_body
 from support.simulated_acl import ROOT, form_with_acls, with_acls
@@ -24,10 +23,8 @@ from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.questions.acl import IsBootstrapOpen, ResolveToken
 from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CADomains
-from lictor.registry.queries import token_resolver
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
-from lictor.registry.server.acl import expiry_clock
 
 ROUTES = [row for group in GROUPS for row in group.rows]
 GOSSIP_KEY = "3lg9DxVfKNzI8O+IQ5Ek+Q=="
@@ -322,15 +319,6 @@ async def test_a_policy_with_an_invalid_mesh_level_is_refused(cluster):
     assert b'mesh is "list"' in text
 
 
-def serve_as_0_4_0(monkeypatch):
-    """Those servers send no expiry with the permissions, and expire nothing without a leader."""
-    granted_to = token_resolver.granted_to
-    monkeypatch.setattr(
-        token_resolver, "granted_to", lambda *it: replace(granted_to(*it), expires_at=None)
-    )
-    monkeypatch.setattr(expiry_clock, "_set_time", lambda *_: None)
-
-
 async def start_waits(cluster, at, token):
     """Blocking queries and a stream that outlast an outage."""
     health, waits = f"/v1/health/service/{NAME}", {}
@@ -355,14 +343,11 @@ async def start_waits(cluster, at, token):
         ("c", 1, "deleted"),
         ("c", 1, "expired with a leader"),
         ("c", 2, "expired"),
-        ("c", 2, "expired at 0.4.0"),
         ("s0", 2, "expired"),
     ],
 )
 @simulated()
-async def test_a_token_ends_on_every_route_at_once(cluster, monkeypatch, at, servers, case):
-    if "0.4.0" in case:
-        serve_as_0_4_0(monkeypatch)
+async def test_a_token_ends_on_every_route_at_once(cluster, at, servers, case):
     settings = {"acl.tokens.agent": ROOT, "dns_config.use_cache": servers == 1}
     await form_with_acls(cluster, servers, **FLAGS, **settings)
     ids, clock = await create_objects(cluster), asyncio.get_running_loop().time

@@ -2,14 +2,9 @@
 
 from base64 import b64encode
 
-import pytest
 from support.polling import eventually
 from support.simulated_acl import with_acls
 from support.simulated_cluster import simulated
-
-from lictor.registry.model.operator.cluster import ChangeKeyrings, ListKeyrings
-from lictor.registry.rpc.protocol import Operate
-from lictor.registry.rpc.versions import is_known
 
 OLD, NEW = (b64encode(each * 32).decode() for each in (b"o", b"n"))
 PATH = "/v1/operator/keyring"
@@ -39,9 +34,3 @@ async def test_the_callers_token_needs_the_keyring_permission(cluster):
         assert await cluster.status(agent, "POST", PATH, {"Key": NEW}, token=reader) == 403
         pools = await cluster.call(agent, "GET", PATH, token=reader)
         assert {key for each in pools for key in each["Keys"]} == {OLD}
-
-
-@pytest.mark.parametrize("with_wan", [False, True])
-def test_a_server_that_would_skip_the_wan_pool_gets_no_request_for_it(with_wan):
-    for request in (ListKeyrings(with_wan=with_wan), ChangeKeyrings("use", NEW, with_wan=with_wan)):
-        assert is_known(Operate(request), 12) != with_wan

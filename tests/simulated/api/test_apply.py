@@ -13,8 +13,6 @@ from support.simulated_acl import ROOT, with_acls
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
-from lictor.registry.cluster import tags
-
 MESH = {"connect.enabled": True}
 LIMITS = {"limits.txn_max_req_len": 1000, "limits.kv_max_value_size": 5000}
 HTTP = {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
@@ -506,18 +504,6 @@ async def test_the_dry_run_answers_odd_bodies_without_an_internal_error(cluster)
         assert answer[0] == status, (body, answer)
     claims = {"Items": ["", "kv/", "absent/a", "\ud800"]}
     assert await cluster.status("s0", "POST", "/v1/lictor/apply/claims", claims) == 200
-
-
-@simulated()
-async def test_plan_refuses_a_field_that_a_server_is_too_old_for(
-    cluster, lictor, tmp_path, monkeypatch
-):
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 2)
-        await cluster.form(3)
-    code, text = await lictor(cluster, "plan", write(tmp_path, HTTP | {"MaxRequestHeadersKB": 96}))
-    assert (code, "MaxRequestHeadersKB" in text) == (1, True)
-    assert (await lictor(cluster, "apply", write(tmp_path, HTTP))).code == 0
 
 
 @simulated(1)

@@ -14,7 +14,6 @@ from support.network_client import Exchange
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
-from lictor.raft.transport.handshake import Versions
 from lictor.registry.compat import streaming
 from lictor.registry.http.api import kv, txn
 from lictor.registry.http.server import large_responses, reads
@@ -230,17 +229,6 @@ def test_a_received_result_is_freed_after_a_thread_has_encoded_it():
     assert offloaded(lambda: alive().body, lambda: None) == b"[]"
     del received
     assert alive() is None
-
-
-@simulated(1)
-async def test_an_older_agent_gets_one_message_up_to_its_limit(cluster, monkeypatch):
-    monkeypatch.setattr("lictor.daemon.rpc_port.VERSIONS", Versions(1, 11))
-    monkeypatch.delattr(result_sender, "ResultOffer")
-    await start_client(cluster)
-    values, fewer = await fill(cluster), await fill(cluster, "a/", KEYS // 4)
-    assert values_of(await cluster.get("c", "/v1/kv/a/?recurse")) == fewer
-    assert await cluster.status("c", "GET", TREE) == 413
-    assert values_of(await cluster.get("c", f"{TREE}&index=1")) == values
 
 
 @simulated(1)

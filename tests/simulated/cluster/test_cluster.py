@@ -19,6 +19,7 @@ from lictor.raft.transport.handshake import Handshake
 from lictor.registry.fsm import chunking
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import Status
+from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.rejections import Rejections
 
 LEFT = 3
@@ -165,7 +166,7 @@ async def test_one_key_guards_gossip_raft_and_calls_and_is_rotated_for_all_of_th
     calling = ConnectionPool(
         outsider.network,
         outsider.clock,
-        Handshake(purpose="rpc", cluster="dc1", rng=outsider.rng),
+        Handshake(purpose="rpc", cluster="dc1", rng=outsider.rng, versions=VERSIONS),
         Rejections(outsider.clock),
     )
     with pytest.raises(OSError, match="a gossip key is needed here"):

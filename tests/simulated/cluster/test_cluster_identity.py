@@ -11,9 +11,8 @@ from support.polling import eventually
 from support.simulated_cluster import FEW, SimulatedCluster, simulated
 from support.soak import ALL_CASES, SOAK
 
-from lictor.registry.cluster import tags
-from lictor.registry.rpc.codec import result_of
-from lictor.registry.rpc.protocol import ServerStatus, Status
+from lictor.registry.cluster import bootstrap
+from lictor.registry.cluster.autopilot_loop import AutopilotLoop
 
 pytestmark = pytest.mark.slow
 
@@ -153,10 +152,21 @@ async def test_new_servers_do_not_bootstrap_beside_a_cluster_without_a_leader(a,
     assert not any(agent.server.raft.is_leader for agent in a.agents.values())
 
 
-@pytest.mark.parametrize("version", [3, 4])
+def store_no_id(monkeypatch):
+    """Let servers write the Raft configuration of formats 1 to 3, which has no cluster ID."""
+
+    async def never(*_):
+        return False
+
+    monkeypatch.setattr(bootstrap, "identified", lambda configuration: configuration)
+    monkeypatch.setattr(AutopilotLoop, "_identify", never)
+
+
+@pytest.mark.parametrize("has_id", [False, True])
 @simulated()
-async def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(old, world, version, monkeypatch):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", version)
+async def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(old, world, has_id, monkeypatch):
+    if not has_id:
+        store_no_id(monkeypatch)
     await old.form(3)
     monkeypatch.undo()
     await fill(old, "old", 20)
@@ -300,18 +310,6 @@ async def test_a_blocking_query_ends_when_its_server_sets_its_log_aside(cluster,
     assert (await asyncio.wait_for(watch, 15))[0] == 404
 
 
-@simulated()
-async def test_an_older_leader_of_another_cluster_is_not_told_that_a_server_is_healthy(
-    cluster, world, monkeypatch
-):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 4)  # older, but with cluster IDs
-    await cluster.form(3)
-    await asyncio.sleep(3)
-    asking, address = cluster.agents["s0"].server, f"{world.host('s1').address}:8300"
-    assert not (await asking.status_of(address)).storage_fault
-    assert result_of(await asking.pool.call(address, Status()), ServerStatus).storage_fault
-
-
 @simulated(3)
 async def test_a_client_that_missed_the_leaders_id_in_gossip_reaches_it_through_a_follower(cluster):
     client = await cluster.start_client()
@@ -322,15 +320,16 @@ async def test_a_client_that_missed_the_leaders_id_in_gossip_reaches_it_through_
 
 
 @simulated()
-async def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(cluster, monkeypatch):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
+async def test_a_cluster_that_starts_on_data_without_an_id_gets_one(cluster, monkeypatch):
+    store_no_id(monkeypatch)
     await cluster.form(3)
-    monkeypatch.undo()
     await cluster.start_client()
+    assert {cluster_id(cluster, each) for each in cluster.agents} == {0}
+    cluster.crash(*cluster.names)
+    monkeypatch.undo()
     for name in cluster.names:
-        assert {cluster_id(cluster, each) for each in cluster.agents} == {0}
-        await cluster.restart(name)
-        await asyncio.sleep(10)
+        await cluster.start(name)
+    await asyncio.sleep(30)
     [found] = {cluster_id(cluster, each) for each in cluster.agents}
     assert found
     await fill(cluster, "a", 1)
@@ -341,13 +340,13 @@ async def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(cluster, m
 async def test_a_server_that_was_removed_before_the_cluster_had_an_id_may_return(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
+    store_no_id(monkeypatch)
     await cluster.form(3)
-    monkeypatch.undo()
     cluster.crash("s2")
     await asyncio.sleep(10)
     await cluster.request("s0", "PUT", "/v1/agent/force-leave/s2")
     await cluster.until_voters(2)
+    monkeypatch.undo()
     for name in ("s0", "s1"):
         await cluster.restart(name)
         await asyncio.sleep(10)

@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from support.held_formats import form_held, hold_at
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
@@ -15,18 +16,20 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands.cluster import SetFormat
 from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs
 from lictor.registry.model.format_hold import MARK
-from lictor.registry.model.format_version import FORMAT_VERSION
+from lictor.registry.model.format_version import FORMAT_VERSION, OLDEST_PEER_FORMAT
 from lictor.registry.state.commands import format_hold
 
 FORMAT = "/v1/lictor/operator/format"
 AUTOPILOT = "/v1/operator/autopilot/configuration"
+KEEP_DEAD = {"autopilot.cleanup_dead_servers": False}
 OF_FORMAT_11 = EnableEntryVirtualIPs(any_mode=True)
 
 
-async def form_older(cluster, monkeypatch, servers=1, version=10):
+async def form_older(cluster, monkeypatch, servers=1):
+    """Form a cluster of servers that advertise the format of the last release."""
     with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", version)
-        await cluster.form(servers, **{"autopilot.cleanup_dead_servers": False})
+        patch.setattr(tags, "FORMAT_VERSION", OLDEST_PEER_FORMAT)
+        await cluster.form(servers, **KEEP_DEAD)
     await asyncio.sleep(5)
 
 
@@ -56,9 +59,8 @@ async def assert_held(cluster):
 
 
 @simulated()
-async def test_servers_commit_their_new_addresses_under_a_hold(cluster, monkeypatch):
-    await form_older(cluster, monkeypatch, 3)
-    await change(cluster, Hold=True)
+async def test_servers_commit_their_new_addresses_under_a_hold(cluster):
+    await form_held(cluster, 10, 3, **KEEP_DEAD)
     for name in cluster.names:
         await cluster.move(name)
         await cluster.until_ready(within=5.0)
@@ -72,10 +74,10 @@ async def test_servers_commit_their_new_addresses_under_a_hold(cluster, monkeypa
 @simulated()
 async def test_the_hold_outlasts_leaders_and_new_servers_until_its_release(cluster, monkeypatch):
     await form_older(cluster, monkeypatch, 3)
-    await change(cluster, Hold=True)
+    await hold_at(cluster.servers["s0"], 10)
     await upgrade(cluster, "s0", "s1")
     code, text = await cluster.request("s0", "PUT", FORMAT, {"Release": True})
-    assert (code, b"s2" in text, await reminder(cluster)) == (500, True, "ok")
+    assert (code, b"s2" in text, await reminder(cluster)) == (500, True, "warning")
     await upgrade(cluster, "s2")
     await assert_held(cluster)
     cluster.wipe("s1")
@@ -98,6 +100,7 @@ async def test_the_hold_outlasts_leaders_and_new_servers_until_its_release(clust
 async def test_a_restore_never_changes_the_hold(cluster, monkeypatch):
     await form_older(cluster, monkeypatch)
     archives = [await cluster.snapshot("s0")]
+    await hold_at(cluster.servers["s0"], 10)
     for body in ({"Hold": True}, {"Release": True}, {"Hold": False}):
         await change(cluster, **body)
         await upgrade(cluster)
@@ -117,7 +120,7 @@ async def test_a_restore_never_changes_the_hold(cluster, monkeypatch):
 
 @simulated()
 async def test_a_held_cluster_remembers_its_former_ids(cluster, monkeypatch):
-    await form_older(cluster, monkeypatch, version=13)
+    await form_older(cluster, monkeypatch)
     await change(cluster, Hold=True)
     await upgrade(cluster)
     assert await cluster.writes("s0", "orders")
@@ -129,7 +132,7 @@ async def test_a_held_cluster_remembers_its_former_ids(cluster, monkeypatch):
     assert await status(cluster) == (13, True)
 
     cluster.wipe("s0")
-    await form_older(cluster, monkeypatch, version=13)
+    await form_older(cluster, monkeypatch)
     await change(cluster, Hold=True)
     await upgrade(cluster)
     for archive in (*reversed(archives), *archives):
@@ -138,18 +141,10 @@ async def test_a_held_cluster_remembers_its_former_ids(cluster, monkeypatch):
 
 
 @simulated()
-async def test_an_older_agent_can_hold_and_autopilot_settings_keep_it(cluster, monkeypatch, capfd):
-    async def older_agent(send, _, target):
-        return (404, b"") if target.startswith(FORMAT) else await send()
-
-    def hold():
-        return cli(cluster, "operator", "format", "hold", through=older_agent)
-
+async def test_autopilot_settings_keep_a_hold_at_format_10(cluster, monkeypatch, capfd):
     cli = SimulatedCLI(monkeypatch, capfd)
-    await form_older(cluster, monkeypatch)
+    await form_held(cluster, 10)
     settings = await cluster.get("s0", AUTOPILOT) | {"UpgradeVersionTag": "own"}
-    assert (await hold()).code == 0
-    await upgrade(cluster)
     await cluster.call("s0", "PUT", AUTOPILOT, settings)
     for mistake in (["relase"], ["hold", "-permanently"]):
         assert (await cli(cluster, "operator", "format", *mistake)).code == 1
@@ -158,18 +153,15 @@ async def test_an_older_agent_can_hold_and_autopilot_settings_keep_it(cluster, m
     assert [(it.code, "Warning" in it.text) for it in releases] == [(0, False), (0, True)]
     assert (await cli(cluster, "operator", "format", "release", "-permanently")).code == 0
     assert (await cluster.get("s0", AUTOPILOT))["UpgradeVersionTag"] == "own"
-    assert (await hold()).code == 1
 
 
-@pytest.mark.parametrize("version", [9, FORMAT_VERSION])
-@simulated()
-async def test_only_the_present_format_can_be_held(cluster, monkeypatch, version):
-    await form_older(cluster, monkeypatch, version=version)
+@simulated(1)
+async def test_only_the_present_format_can_be_held(cluster):
     assert await cluster.status("s0", "PUT", AUTOPILOT, {"UpgradeVersionTag": MARK}) == 400
     with pytest.raises(InvalidRequest):
         await cluster.apply(SetFormat(FORMAT_VERSION + 1, hold=True))
     await cluster.request("s0", "PUT", FORMAT, {"Hold": True})
-    assert await status(cluster) == (version, version > 9)
+    assert await status(cluster) == (FORMAT_VERSION, True)
 
 
 @simulated(1, **MANAGED)

@@ -7,7 +7,6 @@ from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.registry.cluster.client_cluster import IS_ELSEWHERE
-from lictor.registry.membership.serf.core import Serf
 from lictor.registry.server.readiness import IS_COPY
 
 PATH = "/v1/lictor/ready"
@@ -119,19 +118,3 @@ async def test_a_refused_clone_says_why_it_is_not_ready(cluster, name, reason):
     for _ in range(6):
         await asyncio.sleep(10.0)
         assert copy.host.unready() == reason
-
-
-@pytest.mark.parametrize("older", ["leader", "follower"])
-@simulated(3)
-async def test_a_server_waits_for_a_peer_that_is_slow_to_follow_a_move(cluster, monkeypatch, older):
-    """As one of release 0.5.0, which holds a name until 30 s after its failure."""
-    await cluster.until_ready()
-    peer, leader = await getattr(cluster, older)(), await cluster.leader()
-    name = next(each for each in cluster.names if each not in {peer, leader})
-    usual = Serf.is_same_node
-    monkeypatch.setattr(
-        Serf, "is_same_node", lambda it, *tags: it.name != peer and usual(it, *tags)
-    )
-    moved = await cluster.move(name)
-    await cluster.until_ready(name, within=90.0)
-    assert cluster.agents[peer].cluster.pool.member(name).address == moved.config.advertise_lan

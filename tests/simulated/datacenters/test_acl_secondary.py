@@ -13,7 +13,6 @@ from support.simulated_cluster import simulated
 
 from lictor.registry.model.questions.acl import ResolveToken
 from lictor.registry.queries.lost_permissions import GRACE_PERIOD
-from lictor.registry.rpc import versions
 from lictor.registry.server.acl import primary_tokens
 from lictor.registry.state import remote_tokens
 
@@ -384,21 +383,6 @@ async def test_a_primary_that_comes_back_empty_revokes_no_cached_token(cluster):
     assert await reads(cluster, secret) == {404}
     assert not held.done()
     held.cancel()
-
-
-@simulated(1, form=form)
-async def test_tokens_resolve_at_a_primary_of_an_older_release(cluster, monkeypatch):
-    secret = await cluster.create_token(READS)
-    local = await make(cluster, "s0", "token", Local=True, Policies=EVERYTHING)
-    await asyncio.sleep(1)
-    is_known = versions.is_known
-
-    def without_resolution(call, version):
-        return is_known(call, version) and type(getattr(call, "question", None)) is not ResolveToken
-
-    monkeypatch.setattr("lictor.registry.rpc.connection.is_known", without_resolution)
-    assert await reads(cluster, secret) == {404}
-    assert await reads(cluster, local["SecretID"]) == {403}
 
 
 @simulated(1, form=form)

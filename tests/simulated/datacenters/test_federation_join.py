@@ -12,7 +12,6 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import SimulatedCluster, simulated
 from support.soak import sample
 
-from lictor.registry.cluster import tags
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.acl import ACLToken, AuthMethod, BindingRule
@@ -593,16 +592,3 @@ async def test_more_records_than_a_log_entry_holds_are_joined(cluster):
 def numbered_token(number):
     ids = {"accessor_id": f"accessor-{number}", "secret_id": f"secret-{number}"}
     return ACLToken(**ids, description="", local=False, create_index=0, modify_index=0)
-
-
-@pytest.mark.parametrize("older", sample(["s0", "far"], 2))
-@simulated(1, form=apart, **PLAIN)
-async def test_an_older_server_on_either_side_refuses_the_join(cluster, monkeypatch, older):
-    await as_secondary(cluster)
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        place = {"datacenter": "dc2", "retry_join": ["far"]} if older == "far" else {}
-        await cluster.start("old", bootstrap_expect=None, **place)
-    await asyncio.sleep(20)
-    status, text = await cluster.request("far", "POST", PLAN)
-    assert (status, b"upgraded" in text) == (500, True)

@@ -164,14 +164,11 @@ async def test_two_promotions_end_in_one_primary_and_spare_an_independent_datace
 
 
 @simulated(1, **SETTINGS)
-async def test_an_older_server_prevents_it_and_one_that_disagrees_is_reported(cluster, monkeypatch):
+async def test_a_server_that_disagrees_is_reported(cluster):
     far = await secondary(cluster)
     await far.start("b1", bootstrap_expect=None, primary_datacenter="dc2")
     await asyncio.sleep(15)
     assert ("primary-mismatch", "dc2") in await findings(far, "b0")
-    monkeypatch.setattr(type(far.agents["b0"].cluster), "older_servers", {"b1": 9})
-    assert await far.status("b0", "PUT", f"{PROMOTE}?force", token=ROOT) != 200
-    assert await primary_of(far, "b0") == "dc1"
 
 
 @pytest.mark.parametrize(

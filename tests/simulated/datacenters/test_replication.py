@@ -7,7 +7,6 @@ from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
-from lictor.registry.cluster import tags
 from lictor.registry.model.operator.federation import ReadFederation
 from lictor.registry.server.federation import stream
 from lictor.registry.state import table
@@ -265,30 +264,6 @@ async def policy_names(cluster, name):
     return {each["Name"] for each in await cluster.get(name, "/v1/acl/policies", token=ROOT)}
 
 
-@pytest.mark.parametrize("first", ["s0", "far"])
-@simulated()
-async def test_token_replication_goes_on_through_an_upgrade(cluster, monkeypatch, first):
-    async def write_policy(name):
-        async def is_written():
-            body = {"Name": name}
-            return await cluster.status("far", "PUT", "/v1/acl/policy", body, token=ROOT) == 200
-
-        await eventually(is_written)
-        assert name in await policy_names(cluster, "far")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        await cluster.form(1, **SECURED)
-        await cluster.add_datacenter()
-        await write_policy("before")
-    for name in (first, *{"s0", "far"} - {first}):
-        await cluster.restart(name)
-        await asyncio.sleep(60)
-        await write_policy(name)
-    assert set(cluster.agents["far"].server.machine.state.cursors.rows) == {"acl", "tokens", "mesh"}
-    assert await policy_names(cluster, "far") == await policy_names(cluster, "s0")
-
-
 @simulated(1, **SECURED)
 async def test_token_replication_does_not_replace_acls_of_another_origin(cluster):
     await cluster.add_datacenter(primary_datacenter="dc2")
@@ -306,20 +281,6 @@ async def test_turning_token_replication_off_deletes_the_copies(cluster):
     await restart_far(cluster, **{"acl.enable_token_replication": False})
     await eventually(lambda: accessor not in cluster.agents["far"].server.machine.state.tokens.rows)
     assert (await cluster.get("far", "/v1/acl/replication"))["ReplicationType"] == "policies"
-
-
-@simulated(1, form=form_both, **PLAIN)
-async def test_a_snapshot_of_a_federation_is_not_restored_beside_an_older_server(
-    cluster, monkeypatch
-):
-    backup = await cluster.snapshot("s0")
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        await cluster.add_datacenter("old", "dc3", primary_datacenter="dc3")
-    assert await cluster.status("old", "PUT", "/v1/snapshot?allow-other-datacenter", backup) == 500
-    await cluster.restart("old")
-    await eventually(lambda: cluster.writes("old"))
-    assert await cluster.status("old", "PUT", "/v1/snapshot?allow-other-datacenter", backup) == 200
 
 
 @simulated(1, form=form_both, **PLAIN)

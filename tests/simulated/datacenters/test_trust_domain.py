@@ -12,10 +12,8 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
 from lictor.connect.ca import certificates, intermediates
-from lictor.registry.cluster import tags
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.operator.federation import SignIntermediate
-from lictor.registry.rpc import versions
 
 pytestmark = pytest.mark.slow
 
@@ -123,30 +121,6 @@ async def test_an_intermediate_needs_write_on_acls_or_the_operator(cluster):
     await eventually(lambda: "no replication token" in status_of(cluster).last_error_message)
     body = {"Token": await cluster.create_token('acl = "write"')}
     await cluster.call("far", "PUT", "/v1/agent/token/replication", body, token=ROOT)
-    await until_followed(cluster)
-
-
-@simulated()
-async def test_older_servers_on_either_side_are_named(cluster, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            "lictor.registry.rpc.connection.is_known", lambda call, _: versions.is_known(call, 9)
-        )
-        await form_both(cluster, 1)
-        await eventually(lambda: "older release" in status_of(cluster).last_error_message)
-        assert await active_root(cluster, "far") is None
-    await until_followed(cluster)
-
-    archive = await cluster.snapshot("far")
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        await cluster.start("old", datacenter="dc2", retry_join=["far"], bootstrap_expect=None)
-        await eventually(lambda: len(cluster.servers["far"].raft.configuration.voters) == 2)
-    status, text = await cluster.request("far", "PUT", "/v1/snapshot", archive)
-    assert (status, b"until old is upgraded" in text) == (500, True)
-    await rotate(cluster, "s0", 384)
-    await eventually(lambda: "until old is upgraded" in status_of(cluster).last_error_message)
-    await cluster.restart("old")
     await until_followed(cluster)
 
 

@@ -14,8 +14,7 @@ from support.simulated_cluster import SimulatedCluster, simulated
 
 from lictor.connect.ca import certificates
 from lictor.connect.traffic.telemetry import trust_digest
-from lictor.registry.cluster import tags
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands.base import SERVER
 
 pytestmark = pytest.mark.slow
@@ -164,24 +163,6 @@ async def test_a_join_waits_for_a_failed_node_whose_proxies_may_still_run(primar
     assert "away" in await message(far)
     await far.restart("away")
     await until_federated(primary, far, "away")
-
-
-@simulated(1, **PRIMARY)
-async def test_a_join_names_the_programs_of_an_older_release(primary, monkeypatch):
-    far = await secondary_of(primary)
-    old = await far.get("b0", ROOTS)
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT", "unknown_tag")
-        await far.start_client("aged", retry_join_wan=None)
-    await eventually(lambda: far.writes("aged"))
-    await report(far, "")
-    with pytest.raises(Refused, match=r"aged.*web-proxy"):
-        await join(far)
-    assert await far.get("b0", ROOTS) == old
-    await far.restart("aged")
-    await report(far)
-    await asyncio.sleep(3)
-    await join(far)
 
 
 @pytest.mark.parametrize("cluster_id", IDS, ids=["same domain", "other domain"])

@@ -255,12 +255,11 @@ async def test_faults_of_client_agents(cluster):
 async def test_agents_behind_the_newest_release_are_named(cluster, monkeypatch):
     monkeypatch.setattr(tags, "__version__", "0.100.0")
     await cluster.start_client("new")
-    monkeypatch.setattr(tags, "RELEASE", "other")
     monkeypatch.setattr(tags, "FORMAT_VERSION", 10)
     await cluster.start_client("old")
     assert [it["Subject"] for it in await finds(cluster, "version-skew")] == ["old", "s0"]
     nodes = (await cluster.get("s0", "/v1/lictor/releases"))["Nodes"]
-    assert (nodes["old"], nodes["new"]) == ("0.3.0", "0.100.0")
+    assert (nodes["old"], nodes["new"]) == ("0.5.0 or earlier", "0.100.0")
 
 
 @simulated(1, **SAFE)
@@ -273,7 +272,7 @@ async def test_a_pending_restart_is_named(cluster):
 @simulated(3, **SAFE)
 async def test_a_server_of_an_older_format_is_version_skew(cluster, monkeypatch):
     cluster.crash("s2")
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 2)
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 13)
     await cluster.start("s2")
     assert (await finds(cluster, "version-skew"))[0]["Subject"] == "s2"
 

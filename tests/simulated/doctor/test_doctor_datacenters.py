@@ -263,14 +263,13 @@ async def test_an_intermediate_that_is_not_renewed_and_a_slow_first_copy(cluster
 
 
 @simulated(1, **MESH)
-async def test_the_remedy_follows_the_error_and_an_older_secondary_is_reported(cluster):
+async def test_the_remedy_follows_the_error(cluster):
     await cluster.add_datacenter(**SECONDARY)
     await finds(cluster)
     leader = cluster.servers["far"].leader
     stream = leader.streams[-1]
     stream.succeeded = lambda _: None
     for code, fix in {
-        ErrorCode.OLDER_SERVER: "servers of dc1",
         ErrorCode.UPGRADE_INCOMPLETE: "that it names",
         ErrorCode.VAULT_FAILED: "Vault",
         ErrorCode.UNAVAILABLE: "retry_join_wan",
@@ -281,15 +280,6 @@ async def test_the_remedy_follows_the_error_and_an_older_secondary_is_reported(c
         (found,) = await finds(cluster, "replication-failing")
         assert message in found["Cause"]
         assert fix in found["Fix"]
-
-    def refuse():
-        raise Refused(
-            "rpc error making call: the server is of an older release", code=ErrorCode.OLDER_SERVER
-        )
-
-    leader.federation_status = refuse
-    assert (await finds(cluster, "datacenter-not-federated"))[0]["Subject"] == "dc2"
-    assert (await checks(cluster))["replication-failing"]["Status"] == "skipped"
 
 
 @simulated(1, **MESH, **MANAGED)

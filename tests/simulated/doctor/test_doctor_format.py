@@ -5,6 +5,7 @@ import asyncio
 from support.simulated_cluster import simulated
 
 from lictor.registry.cluster import tags
+from lictor.registry.model.format_version import OLDEST_PEER_FORMAT
 
 FORMAT = "/v1/lictor/operator/format"
 
@@ -18,7 +19,7 @@ async def test_a_hold_is_a_fault_only_between_an_upgrade_and_its_release(cluster
         return check["Status"], "Fault" in check
 
     with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 10)
+        patch.setattr(tags, "FORMAT_VERSION", OLDEST_PEER_FORMAT)
         await cluster.form(1)
     assert await reminder() == ("ok", False)
     await cluster.call("s0", "PUT", FORMAT, {"Hold": True})

@@ -192,15 +192,6 @@ async def test_large_packets_vanish(cluster, world, monkeypatch, kernel_timeout)
         assert_keeps_the_servers(await checks(cluster, at))
 
 
-@simulated(1)
-async def test_an_older_agent_is_not_seen(cluster):
-    (await cluster.start_client("old")).host.reporter.measure = lambda: None
-    await asyncio.sleep(12)
-    found = await checks(cluster, "s0")
-    for code in ("clock-offset", "path-failing"):
-        assert (found[code]["Status"], "old: " in found[code]["Reason"]) == ("skipped", True)
-
-
 @pytest.mark.parametrize("is_down", [True, False])
 @simulated(3)
 async def test_two_servers_come_back_empty(cluster, world, is_down):

@@ -167,7 +167,7 @@ async def test_audit_reports_need_node_write_and_are_rationed_by_sender(cluster)
         made_up = [f"x{batch}-{number}" for number in range(256)]
         await send(anonymous.with_token(node_token), "flood", nodes=made_up)
         await send(anonymous.with_token(node_token), "denials", nodes=made_up, denied=True)
-        await send(anonymous, "older agent", nodes=made_up, secret=READER)
+        await send(anonymous, "no token", nodes=made_up, secret=READER)
     await cluster.request("c", "PUT", "/v1/agent/service/register", b'{"Name":"a"}', token=WRITER)
     await cluster.request("c", "PUT", "/v1/kv/a")
     await asyncio.sleep(1)
@@ -176,7 +176,7 @@ async def test_audit_reports_need_node_write_and_are_rationed_by_sender(cluster)
         page = await cluster.get("c", f"/v1/lictor/audit?limit=1000&after={after}&token={ROOT}")
         found.update(each["Operation"] for each in page)
     assert found["forged"] == 0
-    for operation, burst in (("flood", 1024), ("denials", 100), ("older agent", 100)):
+    for operation, burst in (("flood", 1024), ("denials", 100), ("no token", 100)):
         assert burst <= found[operation] < burst + 20
     assert found["PUT /v1/agent/service/register"] == found["PUT /v1/kv/{key}"] == 1
 

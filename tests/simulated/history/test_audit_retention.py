@@ -7,9 +7,7 @@ from base64 import b64encode
 
 import pytest
 from support.simulated_acl import ROOT, with_acls
-from support.simulated_cluster import simulated
 
-from lictor.registry.cluster import tags
 from lictor.registry.model.audit import verify
 
 pytestmark = pytest.mark.slow
@@ -50,21 +48,3 @@ async def test_every_acl_change_outlives_writers_that_fill_the_log_a_hundred_tim
     _, body = await cluster.request("c", "GET", "/v1/lictor/audit?after=0", token=ROOT)
     assert verify(body[1:-1].split(b",\n"))[0].last == log.last
     assert len(await cluster.get("c", "/v1/lictor/audit?all", token=ROOT)) == len(log.read(0))
-
-
-@simulated()
-async def test_protection_begins_when_the_last_server_is_upgraded(cluster, monkeypatch):
-    async def is_protecting():
-        await asyncio.sleep(15)
-        await cluster.put("s0", "k")
-        return "PrevProtected" in (await cluster.get("s0", "/v1/lictor/audit"))[-1]
-
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        await cluster.form(3)
-    for name in cluster.names:
-        assert not await is_protecting()
-        await cluster.restart(name)
-    assert await is_protecting()
-    await asyncio.sleep(1)
-    assert len({verify(each.line for each in log.read(0)) for log in logs(cluster)}) == 1

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 
-from support.polling import eventually
 from support.simulated_acl import READER, ROOT, grant, with_acls
 from support.simulated_cluster import simulated
 
-from lictor.registry.cluster import tags
 from lictor.registry.config_entries.validation import decode_entry
 from lictor.registry.model.commands.mesh import SetConfigEntry
 
@@ -110,28 +107,3 @@ async def test_a_rollback_restores_an_entry_with_its_identity(cluster):
     ]
     stale = f"{ROLLBACK}/config/tcp-route/r?to={then}&cas={route['ModifyIndex']}"
     assert await cluster.request("s0", "PUT", stale) == (200, b"false")
-
-
-@simulated()
-async def test_fair_retention_begins_with_the_last_upgrade_and_keeps_the_past(cluster, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 7)
-        await cluster.form(3, **{"autopilot.cleanup_dead_servers": False})
-    await asyncio.sleep(10)
-    holder = (await cluster.call("s0", "PUT", "/v1/session/create", {}))["ID"]
-    await cluster.put("s0", "a/b", b"1")
-    (old,) = await cluster.get("s0", "/v1/kv/a/b")
-    await cluster.call("s0", "PUT", f"/v1/kv/a/lock?acquire={holder}")
-    await cluster.put("s0", "a/b", b"2")
-    plan = f"{ROLLBACK}/kv/a/?recurse&to={old['ModifyIndex']}"
-    assert (await cluster.request("s0", "GET", plan))[0] == 500
-
-    def are_fair():
-        return [agent.server.machine.state.retention.fair for agent in cluster.agents.values()]
-
-    for name in cluster.names:
-        assert not any(are_fair())
-        await cluster.restart(name)
-        await asyncio.sleep(10)
-    await eventually(lambda: all(are_fair()))
-    assert await cluster.get("s1", f"/v1/kv/a/b?raw&at={old['ModifyIndex']}") == 1

@@ -145,27 +145,6 @@ async def test_no_read_and_no_audit_record_has_a_secret(cluster, tmp_path):
 
 
 @simulated()
-async def test_a_secondary_with_an_older_server_waits_for_its_upgrade(
-    cluster, tmp_path, monkeypatch
-):
-    site = await Managed(cluster, tmp_path).form(secondary=["t0"], adopt=False)
-    await eventually(lambda: {"acl", "tokens"} <= set(site.state("t0").cursors.rows))
-    far = cluster.agents["t0"].cluster
-    older = {far: {"t1": 9}}
-    monkeypatch.setattr(type(far), "older_servers", property(lambda it: older.get(it, {})))
-    await site.adopt()
-
-    async def only_the_hosts_wait():
-        found = await streams(site, "t0")
-        return (found.get("hosts"), found["acl"]) == ("failing", "replicating")
-
-    await eventually(only_the_hosts_wait)
-    assert not site.state("t0").hosts.rows
-    older.clear()
-    await eventually(lambda: site.state("t0").hosts.rows)
-
-
-@simulated()
 async def test_a_secondary_follows_the_hosts_once_there_are_any(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form(secondary=["t0"], adopt=False)
     await eventually(lambda: "tokens" in site.state("t0").cursors.rows)

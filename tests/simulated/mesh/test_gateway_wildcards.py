@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from support import consul_snapshots as saved
 from support import scripted_migration as migration
+from support.held_formats import form_held
 from support.simulated_cluster import simulated
 
-from lictor.registry.cluster import tags
 from lictor.registry.model.commands.mesh import NarrowWildcards
 from lictor.registry.model.migration.record import NARROW_WILDCARDS
 from lictor.registry.state import mesh_config
@@ -45,8 +45,8 @@ async def register(cluster, service):
     await cluster.call("s0", "PUT", "/v1/catalog/register", body)
 
 
-async def deploy(cluster):
-    await cluster.form(1)
+async def deploy(cluster, *, held_at=0):
+    await (form_held(cluster, held_at) if held_at else cluster.form(1))
     await cluster.start_client()
     for entry in ENTRIES:
         await cluster.call("s0", "PUT", "/v1/config", entry)
@@ -121,9 +121,8 @@ def consul_records(version):
 
 
 @simulated()
-async def test_an_older_format_has_the_same_rule(cluster, monkeypatch):
-    monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
-    await deploy(cluster)
+async def test_an_older_format_has_the_same_rule(cluster):
+    await deploy(cluster, held_at=11)
     assert await links(cluster) == LINKS
 
 

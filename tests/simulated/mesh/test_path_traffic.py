@@ -83,13 +83,11 @@ async def test_paths_need_the_permission_of_flows(cluster):
 
 
 @simulated(1)
-async def test_tcp_gets_advice_and_an_older_sidecar_counts_without_paths(cluster):
+async def test_tcp_gets_advice(cluster):
     await put(cluster, received("web", "db", 3, Protocol="tcp"))
-    await put(cluster, received("web", "api", 4, Failures=1))
     found = await cluster.get("s0", f"{PATHS}/db")
     assert not found["Rows"]
     assert "-protocol" in found["Note"]
-    assert (await rows(cluster))["*"]["SuccessRate"] == 0.75
 
 
 @simulated(1)

@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 import pytest
+from support.held_formats import format_unrecorded, hold_at
 from support.managed import Managed
 from support.mesh.trust import LEAF, ROOTS, accepts, mutual_trust
 from support.polling import eventually
@@ -14,7 +15,6 @@ from support.simulated_cluster import simulated
 from lictor.cli.commands.operator import deadline
 from lictor.connect.ca import certificates
 from lictor.connect.proxycfg.agent_responses import CARoots
-from lictor.registry.cluster import tags
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.operator.agents import AgentReport
 from lictor.registry.server.operations.mesh_root import lagging_agents
@@ -173,16 +173,13 @@ async def test_it_ends_the_leaves_of_a_removed_host_that_is_out_of_reach(
 
 @pytest.mark.parametrize("held", ["s0", "far"])
 @simulated()
-async def test_a_hold_that_keeps_connections_open_is_named(cluster, rotate, monkeypatch, held):
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 10)
+async def test_a_hold_that_keeps_connections_open_is_named(cluster, rotate, held):
+    with format_unrecorded():
         await cluster.form(1, **PRIMARY)
         await cluster.add_datacenter()
-    await asyncio.sleep(30)
-    await cluster.call(held, "PUT", "/v1/lictor/operator/format", {"Hold": True})
-    for name in ("s0", "far"):
-        await cluster.restart(name)
-        await asyncio.sleep(60)
+        await asyncio.sleep(30)
+    await hold_at(cluster.servers[held], 10)
+    await asyncio.sleep(60)
     done = await rotate(cluster, "-close-connections")
     assert (done.code, "operator format release" in done.text) == (1, True)
     await cluster.call(held, "PUT", "/v1/lictor/operator/format", {"Release": True})

@@ -4,11 +4,11 @@ import asyncio
 
 from msgspec.structs import replace
 from support.catalog import Log, node, service
+from support.held_formats import form_held
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.connect.discovery.config_entries import KIND_OF
-from lictor.registry.cluster import tags
 from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.commands.cluster import SetFormat
@@ -131,20 +131,17 @@ def test_a_mode_matters_only_until_the_feature_for_any_mode_is_enabled():
     assert set(addresses(log)) == {"web", "db"}
 
 
-@simulated(2)
-async def test_ordinary_sidecars_get_addresses_once_every_server_is_upgraded(cluster, monkeypatch):
+@simulated()
+async def test_ordinary_sidecars_get_addresses_once_a_hold_at_format_10_ends(cluster):
     def all_have(*names):
         return all(set(addresses(it.machine)) == set(names) for it in cluster.servers.values())
 
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 10)
-        await cluster.start("old")
-    await cluster.until_voters(3)
+    await form_held(cluster, 10, 3)
     for command in (sidecar("db"), sidecar("web", "transparent")):
         await cluster.apply(command)
     await asyncio.sleep(10)
     assert all_have("web")
-    await cluster.restart("old")
+    await cluster.call("s0", "PUT", "/v1/lictor/operator/format", {"Release": True})
     await eventually(lambda: all_have("web", "db"))
     assert (await cluster.dns("s0", "db.virtual.consul")).rr
 
@@ -177,7 +174,7 @@ def test_a_service_without_instances_has_an_address_only_while_it_has_manual_one
 
 
 @simulated()
-async def test_manual_addresses_last_once_every_server_is_upgraded(cluster, monkeypatch):
+async def test_manual_addresses_last_once_a_hold_at_format_12_ends(cluster):
     async def servers_with_an_address():
         await asyncio.sleep(10)
         for command in (sidecar("api"), MANUAL, LAST_GOES):
@@ -185,12 +182,9 @@ async def test_manual_addresses_last_once_every_server_is_upgraded(cluster, monk
         await asyncio.sleep(5)
         return sum("api" in addresses(it.machine) for it in cluster.servers.values())
 
-    with monkeypatch.context() as patch:
-        patch.setattr(tags, "FORMAT_VERSION", 12)
-        await cluster.form(3)
-    for name in cluster.names:
-        assert await servers_with_an_address() == 0
-        await cluster.restart(name)
+    await form_held(cluster, 12, 3)
+    assert await servers_with_an_address() == 0
+    await cluster.call("s0", "PUT", "/v1/lictor/operator/format", {"Release": True})
     assert await servers_with_an_address() == 3
 
 

@@ -82,7 +82,7 @@ async def read_self(request: Request) -> Reply[AgentSelf]:
     """Read this agent's identity, configuration and statistics."""
     agent_acl.require_agent(request, "read")
     config, context = request.config, request.context
-    if not config.server:  # an older proxy takes the servers' default policy from this response
+    if not config.server:  # a proxy of 0.6.0 takes the servers' default policy from here
         with suppress(RegistryError):  # it asks again when its intentions are confirmed
             await within(context.runtime.clock, SERVER_WAIT, context.default_allow())
     own = next(iter(request.agent.members() or ()), None)

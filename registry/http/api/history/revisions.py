@@ -180,7 +180,7 @@ async def roll_back_entry(request: Request) -> Reply[bool]:
 
 
 def _needs_restoring(past: AnyEntry, current: AnyEntry | None) -> bool:
-    """Whether a plain write, which older servers take too, would not bring ``past`` back."""
+    """Whether a plain write would not bring ``past`` back."""
     if isinstance(past, ServiceDefaults) and not past.protocol:
         if isinstance(current, ServiceDefaults) and not current.protocol:
             return past.inherits_protocol != current.inherits_protocol

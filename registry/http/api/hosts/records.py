@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lictor.error_codes import ErrorCode
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.http.api.lists import by, records
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
@@ -116,13 +116,7 @@ async def invite_host(request: Request) -> Reply[NewInvitation]:
     wanted = InvitationRequest()
     if request.body:
         wanted = await request.process_body(request.decode, InvitationRequest)
-    made = await request.server.operate(InviteHost(wanted, request.origin))
-    if wanted.services and not made.services:
-        raise Refused(
-            "Services cannot be used while a server runs an older release",
-            code=ErrorCode.OLDER_SERVER,
-        )
-    return Reply.of(made)
+    return Reply.of(await request.server.operate(InviteHost(wanted, request.origin)))
 
 
 @route(

@@ -454,7 +454,7 @@ async def _stored(request: Request, pair: Ends) -> ServiceIntentions | None:
     """The intention with this source and destination, as an entry with that one source."""
     answer = await _answer(request, (pair.destination, pair.destination_ns))
     name = pair.source.lower()
-    for entry in cast("list[ServiceIntentions]", answer.value):  # an older server sends all
+    for entry in cast("list[ServiceIntentions]", answer.value):
         for source in (each for each in entry.sources if each.name.lower() == name):
             if Ends(source.name, entry.name, source.ns, entry.ns).folded == pair.folded:
                 return msgspec.structs.replace(entry, sources=(source,))

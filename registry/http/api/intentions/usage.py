@@ -179,9 +179,7 @@ async def read_usage(request: Request) -> Usage:
         return usage
     if silent := await request.offload(usage.silent, running.proxies):
         usage.unseen.append(f"some instances do not report their callers: {first_names(silent)}")
-    if running.max_flows is None:
-        usage.unseen.append("the leader is of a release that does not record open connections")
-    elif len(usage.recorded) >= running.max_flows and all(
+    if len(usage.recorded) >= (running.max_flows or 0) and all(
         flow.last_seen >= usage.since for flow in usage.recorded
     ):
         usage.unseen.append(

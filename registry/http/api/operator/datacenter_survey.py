@@ -107,14 +107,14 @@ async def _visit(context: ServerContext, name: str, authorizer: Authorizer) -> D
     )
     if isinstance(status, FederationStatus):
         return replace(found, primary=status.primary_datacenter, streams=status.streams)
-    return _from_public_status(found, acls, is_older=status.code is ErrorCode.OLDER_SERVER)
+    return _from_public_status(found, acls)
 
 
-def _from_public_status(found: Datacenter, acls: Replication, *, is_older: bool) -> Datacenter:
+def _from_public_status(found: Datacenter, acls: Replication) -> Datacenter:
     """``found``, with what the status of ACL replication tells in place of the full status."""
     stream = StreamReport(
         name="acl",
-        state="failing" if is_older and acls.last_error > acls.last_success else acls.state,
+        state=acls.state,
         index=0,
         lag_seconds=0.0,
         last_success=acls.last_success,
@@ -126,7 +126,6 @@ def _from_public_status(found: Datacenter, acls: Replication, *, is_older: bool)
         found,
         primary=acls.primary_datacenter or acls.source or found.primary,
         stopped_acls=None if stream.state in {"starting", "replicating"} else stream,
-        is_older=is_older,
     )
 
 

@@ -12,7 +12,6 @@ import msgspec
 
 from lictor import phrases
 from lictor.connect.records import RUN_PREFIX
-from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
 from lictor.registry.agent.facade import AgentFacade
@@ -27,8 +26,6 @@ from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import sync_status
 from lictor.registry.model.acl import ACLPolicy, BindingRule
-from lictor.registry.model.format_hold import FormatStatus
-from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.operator.agents import AgentReport, ListAgents, ReadServers
 from lictor.registry.model.operator.cluster import ReadFormat, ReadQuota
 from lictor.registry.model.operator.hosts import ReadRotation
@@ -136,8 +133,8 @@ async def _read_facts(
         _or_unknown(read(ListKeys(sync_status.PREFIX))),
         _or_unknown(server.operate(ReadQuota())),
         _or_unknown(_managed_hosts(context)),
-        _or_unknown(_migration(context)),
-        _or_unknown(_format(context)),
+        _or_unknown(context.server.operate(ReadMigration())),
+        _or_unknown(context.server.operate(ReadFormat())),
         _or_unknown(_policies(context)),
         _or_unknown(read(ListKeys(RUN_PREFIX))),
     )
@@ -250,12 +247,7 @@ async def _kubernetes_rules(context: ServerContext) -> list[BindingRule]:
 
 async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     server, own = context.server, context.config.datacenter
-    try:
-        ca = (await server.read(ReadAgentCA())).value
-    except RegistryError as error:
-        if error.code is not ErrorCode.OLDER_SERVER:  # which manages no hosts
-            raise
-        return None
+    ca = (await server.read(ReadAgentCA())).value
     if ca is None:
         return None
     progress = await _or_unknown(server.operate(ReadRotation())) if ca.rotating else None
@@ -263,26 +255,6 @@ async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     local = {each.name.lower(): each for each in hosts if each.datacenter == own}
     remote = [each for each in hosts if each.server and each.datacenter != own]
     return ManagedHosts(ca=ca, local=local, progress=progress, remote_servers=remote)
-
-
-async def _migration(context: ServerContext) -> MigrationStatus:
-    try:
-        status: MigrationStatus = await context.server.operate(ReadMigration())
-    except RegistryError as error:
-        if error.code is not ErrorCode.OLDER_SERVER:  # which runs no migration
-            raise
-        return MigrationStatus()
-    return status
-
-
-async def _format(context: ServerContext) -> FormatStatus | None:
-    try:
-        status: FormatStatus = await context.server.operate(ReadFormat())
-    except RegistryError as error:
-        if error.code is not ErrorCode.OLDER_SERVER:  # so the upgrade is not finished
-            raise
-        return None
-    return status
 
 
 async def _agents(context: ServerContext, authorizer: Authorizer) -> list[AgentReport] | Unknown:

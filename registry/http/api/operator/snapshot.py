@@ -74,7 +74,7 @@ async def save(request: Request) -> Stream[Annotated[bytes, ARCHIVE]]:
 )
 async def restore(request: Request) -> Reply[Report | Empty]:
     """Restore a snapshot archive, replacing the state on every server."""
-    if "dry-run" in request.query:  # an older agent would ignore it, and restore
+    if "dry-run" in request.query:  # to ignore it would restore
         raise bad_request(f"Nothing was restored: a dry run is PUT {DRY_RUN}")
     try:
         report, headers = await _restore(request, dry_run=False)
@@ -164,5 +164,5 @@ async def _is_enabled(request: Request, setting: str, *, dry_run: bool) -> bool:
 async def _manages_hosts(request: Request) -> bool:
     try:
         return (await request.server.read(ReadAgentCA())).value is not None
-    except Refused:  # an older server, or no operator:read; the report then warns of too much
+    except Refused:  # no operator:read; the report then warns of too much
         return False

@@ -114,7 +114,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         entry = _with_same_protocol(entry, old)
     if not command.as_written:
         entry = _as_before(entry, old)
-    if old is not None and verbatim_of(old) and not command.exact:  # as an older server compares
+    if old is not None and verbatim_of(old) and not command.exact:  # as an old log compares
         same = _with_indexes(old, entry)
         entry = same if without_verbatim(same) == entry else entry
     check_name(tx, key[0], entry.name)

@@ -132,7 +132,7 @@ def _write(
         if _is_of(old, source.name, source.ns):
             if only_new:
                 raise Refused(_duplicate(entry, old))
-            # an older server, which has no partition, may find the intention unchanged
+            # a log from before format 9, which has no partition, may find the intention unchanged
             sources[position] = msgspec.structs.replace(source, partition=old.partition)
             break
     else:

@@ -5,16 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 
-import msgspec
 import pytest
-from support.memory_server import MemoryAgent, MemoryServer
+from support.memory_server import MemoryAgent
 
 from lictor.registry.http.routing.pagination import NEXT, token
 from lictor.registry.model.commands.kv import SetKey
-from lictor.registry.model.questions.kv import ListKeys, NameKeys
-from lictor.registry.model.questions.wrappers import Filtered, plain_question
-from lictor.registry.rpc.codec import reading_call
-from lictor.registry.rpc.versions import VERSIONS, is_known
 from lictor.registry.state import table
 
 KEYS = {"o": 1, "p/a": 0, "p/b/1": 0, "p/b/2": 1, "p/c": 1, "p/d/1": 0, "p/e": 1, "q": 1}
@@ -57,27 +52,6 @@ async def test_every_page_but_the_last_is_full(agent, query, whole):
     for limit in (1, 2, 3, 2**64 - 1):
         parts = [whole[at : at + limit] for at in range(0, len(whole), limit)]
         assert await walk(agent, query, limit) == parts
-
-
-@pytest.mark.parametrize(("query", "whole"), QUERIES.items())
-async def test_a_server_without_pagination_gives_the_same_pages(agent, monkeypatch, query, whole):
-    def overlooking(server, question):
-        plain = msgspec.structs.replace(plain_question(question), after="", limit=0)
-        is_filtered = isinstance(question, Filtered)
-        return ask(server, Filtered(plain, question.expression) if is_filtered else plain)
-
-    ask = MemoryServer.ask
-    monkeypatch.setattr(MemoryServer, "ask", overlooking)
-    assert await walk(agent, query, 1) == [[name] for name in whole]
-
-
-def test_a_server_that_cannot_filter_names_is_not_asked_to():
-    def known(question, version):
-        return is_known(reading_call(question, mode="default", index=0, wait=0.0), version)
-
-    assert not known(Filtered(NameKeys("p"), "Flags == 1"), 3)
-    assert known(Filtered(NameKeys("p"), "Flags == 1"), VERSIONS.newest)
-    assert known(Filtered(ListKeys("p", limit=2), "Flags == 1"), 1)
 
 
 @pytest.mark.parametrize(

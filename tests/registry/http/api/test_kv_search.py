@@ -11,8 +11,6 @@ from support.memory_server import MemoryAgent
 from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.questions.kv import SearchKeys
 from lictor.registry.queries.handlers import kv_search
-from lictor.registry.rpc.codec import reading_call
-from lictor.registry.rpc.versions import is_known
 from lictor.registry.state.view import View
 
 KEYS = {
@@ -66,8 +64,3 @@ async def test_a_hidden_key_is_neither_a_match_nor_the_next_one(agent, monkeypat
     view, readable = View(agent.server.machine.state), {"app/host", "db/long"}
     found = kv_search.search_keys(view, SearchKeys("", "db"), readable.__contains__)
     assert ([match.key for match in found.matches], found.next) == (["app/host"], "db/long")
-
-
-def test_an_older_server_is_not_asked():
-    call = reading_call(SearchKeys("", "a"), mode="default", index=0, wait=0.0)
-    assert (is_known(call, 4), is_known(call, 5)) == (False, True)
