@@ -251,7 +251,8 @@ NEWER_HEADERS = (
 DIFFERENCES: tuple[Status | Body | Printed | Other, ...] = (
     Status("deregister an unknown service", "PUT /v1/agent/service/deregister/.",
            Answer(200), _UNKNOWN_SERVICE, _lacks_service),
-    Status("deregister an unknown service, with ACLs", "PUT /v1/agent/service/deregister/.",
+    Status("deregister or maintain an unknown service, with ACLs",
+           "PUT /v1/agent/service/(deregister|maintenance)/.",
            Answer(500, "Unknown service"), _UNKNOWN_SERVICE),
     Status("maintenance of an unknown service", "PUT /v1/agent/service/maintenance/.",
            Answer(404), _UNKNOWN_SERVICE),
