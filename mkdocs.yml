@@ -172,7 +172,6 @@ nav:
           - reference/python-mesh.md
       - Releases:
           - CHANGES.md
-          - reference/older-releases.md
           - reference/formats.md
       - HTTP API:
           - Overview: reference/http-api.md
