@@ -77,7 +77,7 @@ from lictor.runtime.tasks import shield
 from .failover import ServerFailover, rpc_addresses
 from .recent_reads import RecentReads
 from .relayed import LOCAL_ONLY, RelayedServers
-from .server_connection import NO_SERVERS, ServerConnection, retrieve_exception
+from .server_connection import ServerConnection, retrieve_exception
 from .server_list import ServerList
 from .servers_default import ServersDefault
 from .subscriptions import Subscriptions
@@ -526,6 +526,3 @@ class RemoteServers(WriteAPI):
         else:
             raise Unavailable("the server that has the snapshot transfer is gone")
         return Relayed(address, bytes(result.value))
-
-
-__all__ = ["NO_SERVERS", "RemoteServers"]

@@ -24,8 +24,8 @@ from lictor.registry.backend.servers import Servers
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.operator.agents import SelfCheck
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.responses import Settled
-from lictor.registry.queries import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.codec import failed, returned
 from lictor.registry.rpc.protocol import (

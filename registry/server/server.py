@@ -35,8 +35,9 @@ from lictor.registry.model.commands.federation import SetTokenVersion
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.questions.acl import ReadOwnToken
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.questions.prepared_queries import FailOverQuery
-from lictor.registry.queries import Mode, Question, WithToken
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import effective_wait, must_block

@@ -13,7 +13,6 @@ from large_states import CROWDED, HOLDER, METHOD, READER, key_of
 from support.call_counts import counted_calls
 
 from lictor.raft.simulation.world import World
-from lictor.registry import queries as q
 from lictor.registry.compat import encoding
 from lictor.registry.config_entries.validation import read_new_entry
 from lictor.registry.errors import NoToken, PermissionDenied, TooLarge
@@ -31,8 +30,24 @@ from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.model.commands.mesh import DeleteConfigEntry, SetConfigEntry
 from lictor.registry.model.commands.sessions import DestroySession
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
+from lictor.registry.model.questions.acl import ListTokens
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    DumpNodes,
+    DumpServices,
+    ListNodes,
+    NameServices,
+    NodeServices,
+    ServiceHealth,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.mesh import ListIntentions
+from lictor.registry.model.questions.sessions import ListSessions
+from lictor.registry.model.questions.txn import ReadOperations
+from lictor.registry.model.questions.wrappers import Filtered, Near, WithToken, plain_question
 from lictor.registry.queries import answer as answers
 from lictor.registry.queries import answer_cache, evaluator, materialized
+from lictor.registry.queries.evaluate import RESULTS, ask
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.queries.materializer import plan_of
 from lictor.registry.queries.wait_wheel import WAKE_AT_ONCE, WaitWheel
@@ -109,24 +124,24 @@ class Reading:
 
 
 LONG_QUESTIONS = [
-    q.ListKeys("big/"),
-    q.NameKeys("big/", ""),
-    q.NameKeys("big/", "key-1"),
-    q.Filtered(q.ListKeys("big/", "", 5), "Flags == 9"),
-    q.Filtered(q.ListKeys("big/"), 'Key matches "9$" or Flags == 1'),
-    q.WithToken(q.ListKeys("big/"), READER, DENY),
-    q.WithToken(q.SearchKeys("big/", "absent"), READER, DENY),
-    q.WithToken(q.ServiceHealth("web"), READER, DENY),
-    q.ReadOperations((TREE, TREE)),
-    q.Near(q.ListNodes(), "node-1"),
-    q.NameServices(),
-    q.NodeServices(CROWDED),
-    q.ChecksInState("any"),
-    q.DumpNodes(),
-    q.DumpServices(),
-    q.ListSessions(),
-    q.ListTokens(),
-    q.ListIntentions(),
+    ListKeys("big/"),
+    NameKeys("big/", ""),
+    NameKeys("big/", "key-1"),
+    Filtered(ListKeys("big/", "", 5), "Flags == 9"),
+    Filtered(ListKeys("big/"), 'Key matches "9$" or Flags == 1'),
+    WithToken(ListKeys("big/"), READER, DENY),
+    WithToken(SearchKeys("big/", "absent"), READER, DENY),
+    WithToken(ServiceHealth("web"), READER, DENY),
+    ReadOperations((TREE, TREE)),
+    Near(ListNodes(), "node-1"),
+    NameServices(),
+    NodeServices(CROWDED),
+    ChecksInState("any"),
+    DumpNodes(),
+    DumpServices(),
+    ListSessions(),
+    ListTokens(),
+    ListIntentions(),
 ]
 
 CHANGES = [
@@ -154,7 +169,7 @@ async def test_a_long_read_shows_one_index_whatever_is_written_meanwhile(questio
     assert reading.offloaded == 1, "writes do not restart it"
     now = reading.machine.answers.get(question)
     assert not answer.live or now is answer
-    assert now.value == q.ask(answer_cache.View(reading.machine.state), question)
+    assert now.value == ask(answer_cache.View(reading.machine.state), question)
 
 
 @pytest.mark.parametrize(
@@ -170,17 +185,17 @@ async def test_a_long_list_is_built_in_slices_while_writes_go_on(question, monke
     for command in CHANGES:
         do(reading.machine, command)
     found = await task
-    assert found.value == q.ask(answer_cache.View(reading.machine.state), question)
+    assert found.value == ask(answer_cache.View(reading.machine.state), question)
     assert (found.live, reading.offloaded) == (True, 0)
 
 
 async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
     reading = Reading()
-    reading.machine.answers.get(q.ListKeys("big/"))
+    reading.machine.answers.get(ListKeys("big/"))
 
     async def read(address, number):
         SOURCE.set(("", address, "GET", "list"))
-        question = q.Filtered(q.ListKeys("big/"), f'Key == "{key_of(number)}"')
+        question = Filtered(ListKeys("big/"), f'Key == "{key_of(number)}"')
         return (await reading.evaluator.read(question, watched=False)).value
 
     flood = [asyncio.ensure_future(read("10.0.0.1", number)) for number in range(30)]
@@ -194,7 +209,7 @@ async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
 
 @pytest.mark.usefixtures("whole")
 async def test_a_long_answer_is_cached_until_what_it_read_changes():
-    reading, question = Reading(), q.ListKeys("big/")
+    reading, question = Reading(), ListKeys("big/")
     task = await reading.begin(question)
     do(reading.machine, SetKey("elsewhere", b""))
     reading.go.set()
@@ -208,7 +223,7 @@ async def test_a_long_answer_is_cached_until_what_it_read_changes():
 async def test_an_answer_with_very_many_topics_rests_on_whole_tables(monkeypatch):
     monkeypatch.setattr(answer_cache, "MAX_TOPICS", 50)
     made = loaded()
-    answer = made.answers.get(q.ServiceHealth("web"))
+    answer = made.answers.get(ServiceHealth("web"))
     assert answer.topics == {("services", "name", "web"), ("nodes",), ("checks",)}
     do(made, DeregisterEntity("node-5", check_id="service:web"))
     assert not answer.live
@@ -216,7 +231,7 @@ async def test_an_answer_with_very_many_topics_rests_on_whole_tables(monkeypatch
 
 @pytest.mark.usefixtures("whole")
 async def test_readers_share_an_evaluation_unless_it_misses_a_write_before_their_request():
-    reading, question = Reading(), q.ListKeys("big/")
+    reading, question = Reading(), ListKeys("big/")
     first = await reading.begin(question)
     second = asyncio.ensure_future(reading.evaluator.read(question))
     await asyncio.sleep(0)
@@ -232,10 +247,10 @@ async def test_readers_share_an_evaluation_unless_it_misses_a_write_before_their
 @pytest.mark.parametrize(
     ("question", "error"),
     [
-        (q.WithToken(q.ListTokens(), READER, DENY), PermissionDenied),
-        (q.WithToken(q.Filtered(q.DumpNodes(), "Node == a"), "unknown", DENY), NoToken),
+        (WithToken(ListTokens(), READER, DENY), PermissionDenied),
+        (WithToken(Filtered(DumpNodes(), "Node == a"), "unknown", DENY), NoToken),
         (
-            q.WithToken(q.ListKeys("big/"), "", ACLSettings(default="deny", lists_keys=True)),
+            WithToken(ListKeys("big/"), "", ACLSettings(default="deny", lists_keys=True)),
             PermissionDenied,
         ),
     ],
@@ -250,9 +265,9 @@ async def test_a_caller_who_is_refused_anyway_gets_no_worker(question, error):
 
 async def test_many_medium_reads_are_spread_over_iterations_of_the_loop():
     reading = Reading()
-    questions = [q.ListKeys("big/", "", limit) for limit in range(70, 80)]
+    questions = [ListKeys("big/", "", limit) for limit in range(70, 80)]
     assert [reading.evaluator.find(it) is not None for it in questions] == [True] * 2 + [False] * 8
-    assert reading.evaluator.find(q.ReadKey("a")) is not None
+    assert reading.evaluator.find(ReadKey("a")) is not None
     found = await asyncio.gather(*map(reading.evaluator.read, questions))
     assert [len(answer.value) for answer in found] == list(range(70, 80))
     assert reading.offloaded == 0
@@ -260,7 +275,7 @@ async def test_many_medium_reads_are_spread_over_iterations_of_the_loop():
 
 async def test_many_blocking_queries_are_woken_over_iterations_of_the_loop():
     made, waits = FSM(), WaitWheel(system_runtime().clock)
-    answer = made.answers.get(q.ReadKey("a"))
+    answer = made.answers.get(ReadKey("a"))
     waiting = [waits.wait(answer, until=1e9) for _ in range(3 * WAKE_AT_ONCE)]
     do(made, SetKey("a", b""))
     for iteration in (1, 2, 3):
@@ -272,9 +287,9 @@ async def test_many_blocking_queries_are_woken_over_iterations_of_the_loop():
 def test_a_transaction_may_not_read_the_store_many_times_over(monkeypatch):
     monkeypatch.setattr(weights, "MAX_REPEATED_KEYS", 300)
     made = loaded()
-    assert len(made.answers.get(q.ReadOperations((TREE,) * 2)).value.results) == 600
+    assert len(made.answers.get(ReadOperations((TREE,) * 2)).value.results) == 600
     with pytest.raises(TooLarge, match="overlap by more than 300 keys"):
-        made.answers.get(q.ReadOperations((TREE,) * 3))
+        made.answers.get(ReadOperations((TREE,) * 3))
 
 
 DELETE = KeyOperation("delete-tree", "big/")
@@ -296,7 +311,7 @@ DELETE = KeyOperation("delete-tree", "big/")
 )
 def test_a_long_command_is_unseen_until_it_is_whole_and_ends_in_the_same_state(command):
     made, plain = loaded(), loaded()
-    questions = [*LONG_QUESTIONS, q.ReadKey(key_of(2)), q.ReadKey("other"), q.ListKeys("bi")]
+    questions = [*LONG_QUESTIONS, ReadKey(key_of(2)), ReadKey("other"), ListKeys("bi")]
     watched = [(made.answers.get(it), plain.answers.get(it)) for it in questions]
     before = frames(made.state)
     publish = made.apply_some([entry(made, command)])(lambda: None)
@@ -306,7 +321,7 @@ def test_a_long_command_is_unseen_until_it_is_whole_and_ends_in_the_same_state(c
     assert frames(made.state) == frames(plain.state)
     assert [ours.live for ours, _ in watched] == [theirs.live for _, theirs in watched]
     for question in questions:
-        assert made.answers.get(question).value == q.ask(answer_cache.View(made.state), question)
+        assert made.answers.get(question).value == ask(answer_cache.View(made.state), question)
 
 
 def test_the_chains_behind_a_large_gateway_are_checked_off_the_loop():
@@ -329,7 +344,7 @@ async def test_a_long_command_costs_the_loop_nothing_for_each_record_of_a_materi
         reading = Reading()
         made = reading.machine
         made.rebuild(large_states.build(keys=0, records=records).snapshot().frames())()
-        questions = [q.ChecksInState("any"), q.NameServices(), q.ServiceHealth("web")]
+        questions = [ChecksInState("any"), NameServices(), ServiceHealth("web")]
         found = [await reading.evaluator.read(each) for each in questions]
         publish = made.apply_some([entry(made, DeregisterEntity(CROWDED))])(lambda: None)
         with counted_calls() as calls:
@@ -337,7 +352,7 @@ async def test_a_long_command_costs_the_loop_nothing_for_each_record_of_a_materi
         assert [each.live for each in found] == [False, False, True]
         for each in questions:
             now = await reading.evaluator.read(each)
-            assert now.value == q.ask(answer_cache.View(made.state), each)
+            assert now.value == ask(answer_cache.View(made.state), each)
         return calls.total()
 
     assert await calls_to_publish(600) == await calls_to_publish(1200)
@@ -399,7 +414,7 @@ def test_forks_never_change_and_never_change_the_state(steps):
 def test_encoding_in_batches_gives_the_bytes_of_one_call(question, monkeypatch):
     value = loaded().answers.get(question).value
     body, packed = encoding._json(value, sort=True), msgspec.msgpack.encode(value)
-    kind = q.RESULTS[type(q.plain_question(question))]
+    kind = RESULTS[type(plain_question(question))]
     monkeypatch.setattr(encoding, "WHOLE_BYTES", 200)
     assert budget.offloaded(lambda: encoding.encode_json(value), lambda: None) == body
     assert budget.offloaded(lambda: encoding.pack(value), lambda: None) == packed
@@ -428,7 +443,7 @@ def test_a_client_agent_never_reads_an_outdated_copy_of_a_long_answer(
             for number in range(200):
                 cluster.put(f"big/{number}", b"")
             for number in range(200, 204):
-                assert len((await client.read(q.ListKeys("big/"))).value) == number
+                assert len((await client.read(ListKeys("big/"))).value) == number
                 cluster.put(f"big/{number}", b"")
                 began = world.now
                 await client.confirm()
