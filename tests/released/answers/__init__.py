@@ -1,7 +1,8 @@
 """The last release's answers to requests and commands, from ``python -m released.answers``.
 
 Each line of the recording has a step and its answer. The steps are replayed from there, so a change
-of the samples affects only the next recording.
+of the samples affects only the next recording. Release 0.6.0 was recorded with
+``api_compatibility = "1.22"``.
 """
 
 import json

@@ -35,7 +35,7 @@ def label(step):
 
 def play(steps, directory, python=(sys.executable, "-P")):
     """The answer to each step, in normal form."""
-    arguments = [MESH, SETTINGS, FIXED_NODE_ID, '-hcl=api_compatibility = "1.22"']
+    arguments = [MESH, SETTINGS, FIXED_NODE_ID]
     agent = Agent(OWN_NODE, [*python, "-m", "lictor.cli.main"], directory, arguments)
     answers, kept = [], {}
     try:

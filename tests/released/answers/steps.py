@@ -36,13 +36,11 @@ DATA = (
 KEPT = ("web-db", "any-api", "db-web", "db-cache", "qweb", "other", "qheld")
 """The names of what the matrix creates with ``POST``."""
 
-BY_PROGRAM = (
-    "/v1/agent/service/web-proxy", "/v1/config/service-defaults/api", "/v1/discovery-chain/api",
-)  # fmt: skip
-PROGRAMS = ("lictor-cli", "lictor-python/0.3.0", "Python/3.11 aiohttp/3.12")
 READS = (
     *acl_matrix.READS,
-    *BY_PROGRAM,
+    "/v1/agent/service/web-proxy",
+    "/v1/config/service-defaults/api",
+    "/v1/discovery-chain/api",
     "/v1/catalog/gateway-services/in",
     "/v1/catalog/services?filter=Node==n3",
     "/v1/health/connect/web?merge-central-config",
@@ -143,8 +141,6 @@ def all_steps():
     yield from _population()
     for caller in CALLERS:
         yield from (request("GET", path, caller=caller) for path in READS)
-    for program in PROGRAMS:
-        yield from (request("GET", path, headers={"User-Agent": program}) for path in BY_PROGRAM)
     for caller, name in (("mixed", "lictor"), ("management", "lictor"), ("management", "consul")):
         for line in COMMANDS:
             files = {file: text for file, text in FILES.items() if file in line}
