@@ -241,6 +241,8 @@ def test_an_api_gateway_chooses_the_certificate_by_sni(mesh):
 def test_an_ingress_gateway_routes_by_host_and_has_a_leaf_for_it(mesh):
     wait_for_status(mesh.in_http, 200, headers={"Host": "web.ingress.dc1.consul:80"})
     assert get(mesh.in_http).status == 404
+    outside_the_mesh = {"Host": "billing.ingress.consul"}
+    assert get(mesh.in_http, headers=outside_the_mesh).status == 404
     root = mesh.agent.get("/v1/agent/connect/ca/roots")["Roots"][0]["RootCert"]
     status, body = get_tls(mesh.in_tls, "www.test", root)
     assert (status, json.loads(body)["headers"]["x-via"]) == (200, "door")
