@@ -137,9 +137,6 @@ services:
         write '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
         write '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
         write '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
-        # Volumes of release 0.4.0 may hold instances with these IDs.
-        for id in web-1 api-1 db-1; do lictor services deregister -http-addr=client-1:8500 -id=$$id; done &
-        for id in api-2 api-3; do lictor services deregister -http-addr=client-2:8500 -id=$$id; done &
         exec lictor "$$@"
       - gateway
     command: [connect, envoy, "-http-addr=client-1:8500", "-gateway=api", -register,

@@ -42,16 +42,6 @@ await_leader() {
     lictor catalog nodes -http-addr="https://$1:8501"
 }
 
-# forget AGENT ID...: volumes of release 0.4.0 may hold instances with these IDs.
-forget() {
-    agent=$1
-    shift
-    for id; do
-        output=$(lictor services deregister -http-addr="https://$agent:8501" -id="$id" 2>&1) ||
-            case $output in *404*) ;; *) echo "$output" >&2 ;; esac
-    done
-}
-
 finish() {
     lictor init -finish -timeout 2m $cluster
     . $cluster/operator.env
@@ -62,8 +52,6 @@ finish() {
     done
     create_token gateway -templated-policy=builtin/api-gateway -var=name:gateway
     if [ -e /operator/configured ]; then
-        forget client-1 web-1 api-1 db-1
-        forget client-2 api-2 api-3
         return 0 # later changes to the entries are the user's
     fi
     write_entry '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import Final
 
-from lictor.client.errors import Refused
+from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.error_codes import ErrorCode
 from lictor.registry.model.apply import ItemClaims
 
 CLAIMS: Final = "/v1/lictor/apply/claims"
@@ -20,11 +18,14 @@ class Claims(ItemClaims, frozen=True, kw_only=True):
     primary_datacenter: str = ""
 
 
+def read_federation(agent: HTTPClient) -> Claims:
+    """A datacenter's place in its federation. Raises AgentError."""
+    return agent.post(CLAIMS, body={}).decode(Claims)
+
+
 def probe_federation(agent: HTTPClient) -> Claims | None:
-    """A datacenter's place in its federation; ``None`` if the agent or the server is too old."""
+    """:func:`read_federation`; ``None`` if the agent is Consul's, which lacks the route."""
     try:
-        return agent.post(CLAIMS, body={}).decode(Claims)
-    except Refused as error:
-        if error.status == HTTPStatus.NOT_FOUND or error.code is ErrorCode.OLDER_SERVER:
-            return None
-        raise
+        return read_federation(agent)
+    except NotFound:
+        return None

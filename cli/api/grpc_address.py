@@ -138,7 +138,7 @@ def _ports_instead_of(agent: HTTPClient, usual: Address) -> dict[str, int] | Non
         return None
     try:
         ports = agent.get("/v1/lictor/xds/ports").decode(dict[str, int])
-    except Refused:  # an older agent, or Consul
+    except Refused:  # Consul lacks the route
         return None
     if usual.port not in ports.values():
         return ports

@@ -31,10 +31,7 @@ def put_service(agent: HTTPClient, action: str, id_: str, query: Query | None = 
         try:
             agent.get("/v1/agent/service/(rest)", named)  # Consul would ignore the parameter
         except Refused as unknown:
-            reasons: dict[int, str] = {
-                HTTPStatus.BAD_REQUEST: "this agent is too old for such an ID",
-                HTTPStatus.NOT_FOUND: "the agent finds no service with this ID",
-            }
-            reason = reasons.get(unknown.status, str(unknown))
+            is_missing = unknown.status == HTTPStatus.NOT_FOUND
+            reason = "the agent finds no service with this ID" if is_missing else str(unknown)
             raise AgentError(f"the ID has {problem}, and {reason}") from unknown
         agent.put(f"{base}(rest)", {**(query or {}), **named})

@@ -3,8 +3,8 @@
 It is the management token where the host has that, and otherwise a secret for this agent alone.
 
 Invariants
-    I1  It goes only to the local agent, by its Unix socket or over verified TLS: while that
-        agent is down, any user can listen on its ports.
+    I1  It goes only to the local agent, by its Unix socket: while that agent is down, any user
+        can listen on its ports.
     I2  A flag or variable that names an agent or a credential turns it off, even an empty one.
     I3  No command that runs a workload or contacts other hosts gets it.
 """
@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.client.http.agent_socket import INSTALLED, is_default, older_agent_runs
+from lictor.client.http.agent_socket import INSTALLED, is_default
 from lictor.client.http.host_tokens import HostTokens, fetch_tokens
 from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES, ConnectionSettings
 from lictor.process.errors import Failure
@@ -25,7 +25,6 @@ from lictor.process.errors import Failure
 from .settings import FIELDS
 
 DIRECTORY: Final = "/etc/lictor-operator"
-AGENT_FILE: Final = "agent.json"
 MANAGEMENT_FILE: Final = "management.token"
 AGENT_SOCKET: Final = INSTALLED
 AGENT_UNIT: Final = "/etc/systemd/system/lictor.service"
@@ -62,13 +61,6 @@ _OVERRIDING_VARIABLES: Final = (
 )
 
 
-class LocalAgent(msgspec.Struct, frozen=True):
-    """The content of :data:`AGENT_FILE`: the HTTPS API at 127.0.0.1, for release 0.4.0."""
-
-    https_port: int
-    ca_file: str
-
-
 def _host_tokens() -> HostTokens:
     """Nothing where commands go to another agent by default, such as Consul."""
     return (is_default(AGENT_SOCKET) and fetch_tokens(AGENT_SOCKET)) or HostTokens()
@@ -95,11 +87,12 @@ def default_flags(
         or any(name in environment for name in _OVERRIDING_VARIABLES)
     ):
         return {}
-    agent_file, token_file = f"{directory}/{AGENT_FILE}", f"{directory}/{MANAGEMENT_FILE}"
-    has_socket = os.access(AGENT_UNIT, os.F_OK) and not older_agent_runs(AGENT_SOCKET)
-    if not ((has_socket or os.access(agent_file, os.R_OK)) and os.access(token_file, os.R_OK)):
+    if not os.access(AGENT_UNIT, os.F_OK):
+        return {}
+    token_file = f"{directory}/{MANAGEMENT_FILE}"
+    if not os.access(token_file, os.R_OK):
         is_local = not (_HOST_COMMANDS.isdisjoint(names) or flags.get("datacenter"))
-        secret = is_local and has_socket and _host_tokens().root
+        secret = is_local and _host_tokens().root
         return {"http_addr": f"unix://{AGENT_SOCKET}", "token": secret} if secret else {}
     from pathlib import Path  # slow to load
 
@@ -108,14 +101,4 @@ def default_flags(
         return {}
     if status.st_mode & 0o077:
         raise Failure(f"Error: {directory} is open to other users; run `chmod 700` on it")
-    if has_socket:
-        return {"http_addr": f"unix://{AGENT_SOCKET}", "token_file": token_file}
-    try:
-        agent = msgspec.json.decode(Path(agent_file).read_bytes(), type=LocalAgent)
-    except (OSError, ValueError) as error:
-        raise Failure(f"Error: {agent_file} is damaged; run `lictor install`: {error}") from error
-    return {
-        "http_addr": f"https://127.0.0.1:{agent.https_port}",
-        "ca_file": agent.ca_file,
-        "token_file": token_file,
-    }
+    return {"http_addr": f"unix://{AGENT_SOCKET}", "token_file": token_file}

@@ -7,7 +7,7 @@ from lictor.process.terminal import echo
 
 
 def echo_warnings(label: str, response: Response) -> None:
-    """``label`` names the entry. An older agent sends no warnings."""
+    """Print the warnings that came with a write; ``label`` names the entry."""
     for each in json.loads(response.headers.get("x-lictor-warnings") or "[]"):
         text = each if each.startswith((f"{label}:", f"{label} ")) else f"{label}: {each}"
         echo(f"Warning: {text}", err=True)

@@ -14,8 +14,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.core.response import Response, decode
-from lictor.client.errors import Refused
+from lictor.client.core.response import decode
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
@@ -74,7 +73,7 @@ def list_(agent: HTTPClient, limit: int, format: str, **search: str) -> None:
     as_json = wants_json(format)
     query = {name.rstrip("_"): text for name, text in search.items() if text}
     with error_prefix("Error reading the audit log"):
-        response = _search(agent, query | {"limit": str(limit)})
+        response = agent.get(f"{AUDIT}/search", query | {"limit": str(limit)})
         records = response.decode(list[AuditMatch])
     if as_json:
         echo_data(to_json(response.value()))
@@ -94,20 +93,6 @@ def list_(agent: HTTPClient, limit: int, format: str, **search: str) -> None:
     echo_block(
         columns([("Seq", "Time", "Accessor", "Address", "Operation", "Outcome", "Objects"), *rows])
     )
-
-
-def _search(agent: HTTPClient, query: dict[str, str]) -> Response:
-    """An agent or server of an older release cannot search, but it can list."""
-    try:
-        return agent.get(f"{AUDIT}/search", query)
-    except Refused as refused:
-        if refused.status not in {404, 500}:
-            raise
-        if query.keys() <= {"after", "limit"}:
-            return agent.get(AUDIT, query)
-        if refused.status == 404:
-            raise Failure("Error: the agent is of an older release, and cannot search") from refused
-        raise
 
 
 @audit.command("export", http=Http.SERVER, summary="Print the audit log as JSON lines")

@@ -253,7 +253,7 @@ def delete(
     ):
         query = {"cas": str(modify_index) if cas else None}
         answer = agent.delete(f"/v1/config/{kind}/{name}", query)
-        # An old server always responds with {}.
+        # Consul 1.8 always responds with {}.
         done = not cas or answer.value() is not False
     if not done:
         raise Failure(

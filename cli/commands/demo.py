@@ -44,11 +44,10 @@ START_ATTEMPTS: Final = 3
 
 @command("demo")
 @flag("-tour", BOOL, "Exit after the tour, with code 0 if every step succeeded.")
-@flag("-once", BOOL, "An alias of -tour.")
 @flag("-mesh", BOOL, "Also start sidecars and show the service mesh.", default=True)
 @flag("-plot", TEXT, "Plot the load balancing results to this PNG or SVG file.", default="")
 @flag("-agent-binary", TEXT, "Run the agents with this Consul-compatible binary.", default="")
-def demo(tour: bool, once: bool, mesh: bool, plot: str, agent_binary: str) -> None:
+def demo(tour: bool, mesh: bool, plot: str, agent_binary: str) -> None:
     """Starts three servers, two client agents, services and sidecars, and gives a tour.
 
     The cluster keeps running after the tour. Ctrl-C stops everything.
@@ -70,7 +69,7 @@ def demo(tour: bool, once: bool, mesh: bool, plot: str, agent_binary: str) -> No
     agent_command = [agent_binary] if agent_binary else own_command()
     with _ending_on_signals(), _without_settings() as forgotten:
         try:
-            _run_demo(agent_command, forgotten, mesh=mesh, plot=plot, stay=not (tour or once))
+            _run_demo(agent_command, forgotten, mesh=mesh, plot=plot, stay=not tour)
         except KeyboardInterrupt:
             echo("", "The demo has stopped all its processes.")
 

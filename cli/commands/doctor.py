@@ -150,7 +150,6 @@ def _print(checks: tuple[Check, ...], *, with_all: bool) -> None:
 
 
 def _print_check(check: Check) -> None:
-    # an older agent sends only the title of a check that passes
     title = (check.fault or f"Failed check: {check.title}") if check.findings else check.title
     echo_styled(f"{check.status:<8} {title} [{check.code}]", color=COLORS.get(check.status))
     for fix, findings in groupby(check.findings, key=lambda finding: finding.fix):

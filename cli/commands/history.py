@@ -305,17 +305,7 @@ def entry_rollback(
         return
     query = {"cas": str(min(modify_index or index, index))}
     with error_prefix("Error rolling back"):
-        try:
-            done = agent.put(f"/v1/lictor/rollback/{path}", query | {"to": to})
-        except Refused as refused:
-            if refused.status != 404:
-                raise
-            echo("This agent is older: intention IDs and the age of a route are not restored.")
-            done = (
-                agent.put("/v1/config", query, body=past)
-                if past
-                else agent.delete(f"/v1/{path}", query)
-            )
+        done = agent.put(f"/v1/lictor/rollback/{path}", query | {"to": to})
         if not done.decode(bool):
             raise Failure(CHANGED)
     echo(f"Config entry rolled back: {kind}/{name}")

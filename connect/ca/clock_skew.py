@@ -14,6 +14,6 @@ MIN_CA_LIFETIME: Final = 3 * CLOCK_SKEW
 def ca_allowance(lifetime: float) -> int:
     """Seconds by which a root or an intermediate of the mesh begins early.
 
-    A very short one gets none: servers up to 0.4.0 would find it due for renewal at once.
+    A very short one gets none. The lifetime of a stored certificate is derived by the same rule.
     """
     return CLOCK_SKEW if lifetime >= MIN_CA_LIFETIME else 0

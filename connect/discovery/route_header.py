@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote
 from .chain import Chain, Node
 
 ROUTE_HEADER: Final = "x-envoy-decorator-operation"
-"""Envoy's header for the name of a route. The Envoys of release 0.2 already remove it."""
+"""Envoy's header for the name of a route. Every Envoy removes it from an inbound request."""
 MAX_LENGTH: Final = 256
 """Characters of a received label."""
 _UNESCAPED: Final = " " + punctuation.replace("%", "")

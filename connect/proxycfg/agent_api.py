@@ -84,7 +84,7 @@ class Reply(msgspec.Struct, frozen=True):
     age: float | None = None
     """Seconds, if this is the agent's last known answer and no server has confirmed it."""
     default_policy: str = ""
-    """Sent with intentions: ``allow`` or ``deny``. An older agent omits it."""
+    """Sent with intentions: ``allow`` or ``deny``. Consul and Lictor 0.6.0 omit it."""
 
     def decode(self, shape: type[T]) -> T:
         """Decode the body as ``shape``.

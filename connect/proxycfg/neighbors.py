@@ -54,7 +54,7 @@ class Neighbors(Struct, frozen=True):
     sidecars: dict[str, Address] = field(default_factory=dict)
     """By proxy ID."""
     containers: dict[str, tuple[Neighbor, ...]] = field(default_factory=dict)
-    """The running containers, by service. A sidecar of 0.5.0 gives none."""
+    """The running containers, by service."""
     frontends: dict[str, tuple[ProxyFrontend, ...]] = field(default_factory=dict)
     """By the service of their pods."""
 

@@ -58,7 +58,7 @@ from .watches import (
 )
 
 DEFAULT_POLICY_INTERVAL: Final = 60.0
-"""Seconds between polls of an older agent's default policy, which changes when that restarts."""
+"""Seconds between polls of the default policy, which changes when the agent restarts."""
 JWT_WAIT: Final = 3.0
 """Seconds that a snapshot waits for a new JWT provider's keys, so that no valid token fails."""
 EXPOSED_CHECKS_INTERVAL: Final = 1.0
@@ -366,7 +366,7 @@ class ConfigWatcher:
             self._polling_default = self._watches.group.create_task(self._learn_default())
 
     async def _learn_default(self) -> None:
-        """Poll the default intention policy of an older agent, or of Consul.
+        """Poll the default intention policy of Consul, or of an agent of Lictor 0.6.0.
 
         If the token cannot read the agent's settings, infer it by authorizing an unknown service.
         """

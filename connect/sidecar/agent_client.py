@@ -9,11 +9,9 @@ from typing import Final
 
 import structlog
 
-from lictor.client.http import agent_socket
 from lictor.client.http.credentials import TOKEN_HEADER, Credentials
 from lictor.client.http.keep_alive import Connection, ConnectionPool, Response
 from lictor.client.http.messages import OK, Query, request_head, request_target
-from lictor.client.http.settings import DEFAULT_HOST, DEFAULT_PORT
 from lictor.connect.proxycfg.agent_api import (
     DEFAULT_POLICY,
     FILTERED,
@@ -146,11 +144,7 @@ async def _connect(
 ) -> Connection:
     loop, proxy = asyncio.get_running_loop(), address.http_proxy
     new = partial(Connection, MAX_RESPONSE)
-    if agent_socket.is_default(address.path) and agent_socket.older_agent_runs(address.path):
-        transport, connection = await network.connect_stream(  # the agent was downgraded
-            new, DEFAULT_HOST, DEFAULT_PORT, timeout=CONNECT_TIMEOUT
-        )
-    elif address.path:
+    if address.path:
         transport, connection = await loop.create_unix_connection(new, address.path)
     else:
         host, port = proxy[:2] if proxy else (address.host, address.port)

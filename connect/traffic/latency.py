@@ -1,7 +1,7 @@
 """Latency histograms, and the percentiles that are read from them. Pure.
 
 There are two resolutions. The 15 *coarse* buckets are those of the proxies' metrics, and every
-release reports them. Each is divided into *fine* buckets, which older releases drop.
+report has them. Each is divided into *fine* buckets, which a report may leave out.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def estimate(latencies: Sequence[int], fine: FineLatencies | None, share: float)
     bucket, rank = _bucket_of(latencies, rank)
     if fine is not None and bucket + 1 < len(_STARTS):
         counts = _expanded([fine])[_STARTS[bucket] : _STARTS[bucket + 1]]
-        if sum(counts) == latencies[bucket]:  # else an older proxy has counted some
+        if sum(counts) == latencies[bucket]:  # else some reports had no fine buckets
             lower, upper = _range(FINE_BOUNDS, _STARTS[bucket] + _bucket_of(counts, rank)[0])
             if upper is None:
                 return Percentile(lower, (lower, None))

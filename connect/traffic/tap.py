@@ -170,7 +170,7 @@ class TapDelivery(Record, frozen=True, kw_only=True):
     incomplete: bool = False
     """Whether that count may be too low."""
     outgoing: bool = False
-    """That of the tap's filter. An older proxy ignores it, and collects incoming requests."""
+    """The direction in which the proxy has collected. The leader compares it with the tap's."""
 
 
 class TapReport(Record, frozen=True, kw_only=True):

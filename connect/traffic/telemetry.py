@@ -50,7 +50,7 @@ TOKEN_DENIED: Final = phrases.PROXY_DENIED
 EJECTED_AT: Final = " at "
 """What separates the service and the address in an item of ``ejected``."""
 NODE_PROXY: Final = " (node proxy)"
-"""How the ``version`` of a node proxy ends. Older servers refuse a new ``data_plane``."""
+"""How the ``version`` of a node proxy ends."""
 PLAINTEXT: Final = "plaintext"
 """Stands for the other end of a connection without mutual TLS."""
 
@@ -247,8 +247,8 @@ class Edge(Record, frozen=True, kw_only=True):
     """Requests per latency bucket, as in :class:`EdgeCount`, so that edges can be summed."""
     fine_latencies: FineLatencies | None = None
     p50_range: Range | None = None
-    """The lower and upper bound of ``P50``. Set only if an older release, which has coarser
-    buckets, counted or relayed the traffic.
+    """The lower and upper bound of ``P50``. Set only if it lies beyond the last bucket, or if
+    a proxy has reported no fine buckets.
     """
     p95_range: Range | None = None
     """The same for ``P95``."""

@@ -42,7 +42,7 @@ def dead_ends(agent: HTTPClient, draft: Draft) -> list[NewDeadEnd]:
     unknown = ""
     with error_prefix("Error checking where the traffic would go"):
         try:
-            if here := probe_federation(agent):  # Consul and older releases lack the routes
+            if here := probe_federation(agent):  # Consul lacks the routes
                 preview = Preview(agent, draft, here.datacenter)
                 found, unknown = preview.dead_ends(), preview.unknown
                 for name in preview.ended_releases():

@@ -11,7 +11,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.errors import AgentError, NotFound
+from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.traffic.telemetry import ProxyStatus, StreamStatus
 from lictor.connect.xds.resource import SERVICES
@@ -80,8 +80,6 @@ def _node_proxies(agent: HTTPClient) -> list[StreamStatus]:
         reports = agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
         reports = [each for each in reports if each.is_node_proxy]
         node = _node_name(agent) if reports else ""
-    except NotFound:  # an older agent
-        return []
     except AgentError as error:
         echo(f"Warning: node proxies are not shown: {error}", err=True)
         return []

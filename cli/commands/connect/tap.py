@@ -124,8 +124,6 @@ def _in_direction(
             yield from _updates(agent, service, query)
     with closing(_updates(agent, service, {**query, "outgoing": "true"})) as updates:
         for number, update in enumerate(updates):
-            if not (update.outgoing or update.warning):
-                raise AgentError("the agent is too old to show outgoing requests")
             if not (outgoing or number):
                 echo("It has no instance that receives requests. Showing its own calls.", err=True)
             yield update

@@ -16,7 +16,6 @@ from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.traffic.breakdown import Breakdown, BreakdownRow
 from lictor.connect.traffic.latency import Range, summed
@@ -45,7 +44,7 @@ TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some
 ROWS_TRUNCATED: Final = "Warning: some traffic is missing, because proxies or servers lost counts."
 UNCOUNTED: Final = (
     "Warning: the traffic of {} of the calling services is missing. Native and proxyless clients, "
-    "older proxies, Envoys without the access log service and callers in other datacenters "
+    "Envoys without the access log service and callers in other datacenters "
     "are not counted by subset or route."
 )
 PATHS_INTERVAL: Final = 2.0
@@ -211,15 +210,7 @@ def _get(
 ) -> tuple[T, str]:
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
-        try:
-            response = agent.get(path, query | ({"wait": "10s"} if index else {}))
-        except NotFound as error:
-            if path == TRAFFIC:
-                raise
-            raise Failure(
-                "Error: this agent has no figures by subset or route",
-                "Omit -by, or upgrade the servers, agents and proxies to Lictor 0.3.0 or later.",
-            ) from error
+        response = agent.get(path, query | ({"wait": "10s"} if index else {}))
         found = response.decode(shape)
     if response.is_hidden:
         raise Failure("Error reading traffic: the token lacks service:read on any service")
@@ -232,13 +223,7 @@ def _read_paths(agent: HTTPClient, args: tuple[str, ...], sort: str = "") -> Pat
     if not args or not args[0]:
         raise Failure("Error: -by=path needs the name of a service")
     with error_prefix("Error reading traffic"):
-        try:
-            found = agent.get(f"{TRAFFIC}/paths/{args[0]}").decode(PathTraffic)
-        except NotFound as error:
-            raise Failure(
-                "Error: this agent has no figures by path",
-                "Upgrade the servers, agents and proxies, or use `lictor connect tap`.",
-            ) from error
+        found = agent.get(f"{TRAFFIC}/paths/{args[0]}").decode(PathTraffic)
     if not sort:
         return found
     rows = sorted(sorted(found.rows, key=SORT_KEYS[sort]), key=lambda row: not row.failures)
@@ -363,7 +348,6 @@ def _size(count: int) -> str:
 
 def _figures(edge: Edge) -> tuple[str, ...]:
     success = _percent(edge.success_rate)
-    edge = with_percentiles(edge)  # an older server gives no ranges
     latencies = map(
         _latency, (edge.p50, edge.p95, edge.p99), (edge.p50_range, edge.p95_range, edge.p99_range)
     )

@@ -11,7 +11,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.errors import AgentError, NotFound
+from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
@@ -60,11 +60,8 @@ def list_hosts(agent: HTTPClient, format: str) -> None:
 
 def _releases(agent: HTTPClient, datacenter: str = "") -> dict[tuple[str, str], str]:
     """By datacenter, and name in lower case."""
-    try:
-        query = {"dc": datacenter} if datacenter else {}
-        found = agent.get("/v1/lictor/releases", query, timeout=REMOTE_TIMEOUT).decode(Releases)
-    except NotFound:  # an agent of 0.4.0 or older
-        return {}
+    query = {"dc": datacenter} if datacenter else {}
+    found = agent.get("/v1/lictor/releases", query, timeout=REMOTE_TIMEOUT).decode(Releases)
     return {(found.datacenter, name.lower()): it for name, it in found.nodes.items()}
 
 

@@ -63,7 +63,7 @@ class Outcome(NamedTuple):
 
 
 class _TLSFiles(msgspec.Struct, frozen=True):
-    by_interface: dict[str, dict[str, str]] = msgspec.field(name="TLS", default_factory=dict)
+    by_interface: dict[str, dict[str, str]] = msgspec.field(name="TLS")
 
 
 class _Self(msgspec.Struct, frozen=True, rename="pascal"):
@@ -96,7 +96,7 @@ def _get_if_known(server: HTTPClient, path: str) -> Response | None:
     except NotFound:
         return None
     except Refused as error:
-        if error.code in {ErrorCode.OLDER_SERVER, ErrorCode.UPGRADE_INCOMPLETE}:
+        if error.code is ErrorCode.UPGRADE_INCOMPLETE:
             return None
         raise
 
@@ -244,8 +244,6 @@ def _obstacle_at(server: HTTPClient, spec: HostSpec) -> str:
     except Unreachable:  # it is down, and its folder has given its key
         return ""
     files = response.decode(_Self).debug_config.by_interface
-    if not files:  # they came with the same release as the hosts' records
-        return "this server runs an older release; upgrade it first"
     if files.get("InternalRPC") != files.get("HTTPS"):
         return "it has other TLS files for RPC than for HTTPS, as with its own PKI"
     return ""

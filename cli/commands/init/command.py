@@ -265,7 +265,7 @@ def _next_steps(
         yield "  Copy each updated cluster.hcl to its host. An agent reads it at its next start."
     if any(path.endswith(".pem") for path in updated):
         copy = "" if is_local else "Copy each updated tls folder to its host. "
-        yield f"  {copy}An agent loads a new certificate by itself, or before 0.3.0 on SIGHUP."
+        yield f"  {copy}An agent loads a new certificate by itself."
     if not pending:
         if removed:
             yield "  Then delete the tokens:"

@@ -280,7 +280,7 @@ class _Run:
             echo("The cluster manages its hosts, and renews their certificates.")
 
     def _await_first_renewals(self, host: Host) -> None:
-        """Agents reconnect with their new certificates. An older one never gets any."""
+        """Wait, because agents reconnect with their new certificates."""
         server = self._access.client(host, self._management)
 
         def ask(_timeout: float) -> None:

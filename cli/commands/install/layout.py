@@ -28,7 +28,6 @@ DATA: Final = Path("/var/lib/lictor")
 SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")
 
 OPERATOR: Final = Path(operator_access.DIRECTORY)
-LOCAL_AGENT: Final = OPERATOR / operator_access.AGENT_FILE
 MANAGEMENT_TOKEN: Final = OPERATOR / operator_access.MANAGEMENT_FILE
 METRICS_TOKEN: Final = OPERATOR / "metrics.token"
 INIT_DIRECTORY: Final = OPERATOR / "init"

@@ -12,15 +12,11 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-import msgspec
-
-from lictor.cli.api.operator_access import LocalAgent
 from lictor.cli.commands.init.inventory import LOOPBACK
 from lictor.client.http.settings import DEFAULT_ADDRESS
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.addresses import is_any
-from lictor.registry.hosts.credentials import CA_FILE
 from lictor.run.sidecar_users import PROXY_USER
 from lictor.shell import command_line
 
@@ -63,7 +59,6 @@ def plan_install(
     for path, text in missing_settings(request, facts, source, is_server=config.server).items():
         changes.append(Write(path, text.encode(), 0o640, USER))
     changes += _agent_directories(facts, config)
-    changes += _local_agent(facts, source, config)
     units = list(_units(facts, config))
     changes += units
     if units or any(facts.unit(it).needs_reload for it in (AGENT_UNIT, DNS_UNIT)):
@@ -93,8 +88,6 @@ def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> li
         changes.append(systemctl("disable", *names))
     if UNITS / DNS_UNIT in own and layout.DNS_LINK in links:
         changes.append(Run(("ip", "link", "delete", layout.DNS_LINK)))
-    if layout.LOCAL_AGENT in files:
-        changes.append(Remove(layout.LOCAL_AGENT))
     if own:
         changes += [*map(Remove, own), systemctl("daemon-reload")]
     return changes
@@ -260,19 +253,6 @@ def _agent_directories(facts: Facts, config: AgentConfig) -> Iterator[Change]:
             yield from (Run(("chmod", "700", str(path))), chown)
         elif found.mode & 0o007:
             yield Run(("chmod", "o=", str(path)))
-
-
-def _local_agent(facts: Facts, source: Source, config: AgentConfig) -> Iterator[Change]:
-    """For a downgrade to 0.4.0, whose commands can verify only a certificate of the cluster."""
-    https, tls = config.listeners.https, config.tls
-    is_managed = source is not Source.EXISTING or facts.credentials or facts.is_from_init
-    is_issued = tls.https.cert_file == tls.internal_rpc.cert_file and not tls.https.verify_incoming
-    if is_managed and is_issued and https and local(https).host == LOOPBACK:
-        content = msgspec.json.encode(LocalAgent(local(https).port, str(facts.data_dir / CA_FILE)))
-        if facts.files.get(layout.LOCAL_AGENT) != content:
-            yield Write(layout.LOCAL_AGENT, content, 0o600)
-    elif layout.LOCAL_AGENT in facts.files:
-        yield Remove(layout.LOCAL_AGENT)
 
 
 def _units(facts: Facts, config: AgentConfig) -> Iterator[Change]:

@@ -8,12 +8,12 @@ from time import monotonic  # noqa: TID251 - a command has no Runtime
 from typing import Final
 
 from lictor.cli.commands.init.access import retry
-from lictor.client.errors import AgentError, NotFound, Refused
+from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.daemon.hosts.copies import read_refusal
 from lictor.process.errors import Failure
-from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.config import AgentConfig
 from lictor.registry.server.readiness import AWAITS_REMOVAL
 
 from . import system
@@ -118,23 +118,11 @@ def _lacks_primary(config: AgentConfig, timeout: float) -> bool:
 def _check_ready(config: AgentConfig, timeout: float, *, needs_primary: bool) -> None:
     try:
         _agent(config).get(READY, timeout=timeout)
-    except NotFound:  # an agent of 0.5.0 or older runs until it is restarted
-        _check_raft(config, timeout)
     except Refused as error:
         if AWAITS_REMOVAL not in error.body:  # that removal may be the operator's next step
             raise AgentError(error.body.removeprefix("not ready: ")) from error
     if needs_primary and _lacks_primary(config, timeout):
         raise AgentError(f"it has not joined the primary {config.primary_datacenter}")
-
-
-def _check_raft(config: AgentConfig, timeout: float) -> None:
-    agent = _agent(config)
-    if not agent.get("/v1/status/leader", timeout=timeout).decode(str):
-        raise AgentError("it has no leader; check that the servers run and their ports are open")
-    if config.server:
-        peers = agent.get("/v1/status/peers", timeout=timeout).decode(list[str])
-        if Listen(config.advertise_lan, config.ports.server).text not in peers:
-            raise AgentError("the leader has not added it; `lictor doctor` says why")
 
 
 def _check_name(name: str) -> None:

@@ -90,7 +90,7 @@ def shipped_units() -> dict[str, str]:
 
 def installed_files() -> dict[Path, bytes]:
     """The files that an earlier run, of any version, may have generated."""
-    others = layout.DROP_IN, layout.DEFAULT_MARKER, layout.LOCAL_AGENT
+    others = layout.DROP_IN, layout.DEFAULT_MARKER
     return _contents([*layout.UNITS.glob("lictor*.service"), *others])
 
 

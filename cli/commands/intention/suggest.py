@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
@@ -12,9 +11,9 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.errors import Refused, parsing_response
+from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
-from lictor.process.errors import Failure, error_prefix
+from lictor.process.errors import error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
 from lictor.registry.compat.strconv import quoted
@@ -54,12 +53,7 @@ def suggest(agent: HTTPClient, since: str, force: bool, format: str) -> int:
     """
     as_json = wants_json(format)
     with error_prefix("Error suggesting intentions"):
-        try:
-            answer = agent.get(SUGGEST, {"since": since or None, "force": "" if force else None})
-        except Refused as refused:
-            if refused.status != HTTPStatus.NOT_FOUND:
-                raise
-            raise Failure("Error: this agent cannot suggest intentions; upgrade it") from refused
+        answer = agent.get(SUGGEST, {"since": since or None, "force": "" if force else None})
         found = answer.decode(Suggestion)
         with parsing_response():
             entries = [

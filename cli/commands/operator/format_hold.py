@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -10,26 +10,16 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.core.response import Response
-from lictor.client.errors import NotFound, Refused
 from lictor.client.http.blocking import HTTPClient
-from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
 from lictor.registry.model.format_hold import (
-    MARK,
-    MARKED_FORMAT,
     RELEASE_COMMAND,
     FormatStatus,
-    with_mark,
 )
-from lictor.registry.model.responses import AutopilotConfiguration
 
 FORMAT: Final = "/v1/lictor/operator/format"
-AUTOPILOT: Final = "/v1/operator/autopilot/configuration"
-QUOTA: Final = "/v1/lictor/quota"
-"""It is as old as format 10, so its absence identifies an earlier release."""
 
 
 @command(
@@ -67,7 +57,8 @@ def cluster_format(
         former = None
         if args == ("release",):
             former = _read(agent)
-            status = _release(agent, permanently=permanently)
+            body = {"Hold": False} if permanently else {"Release": True}
+            status = agent.put(FORMAT, body=body).decode(FormatStatus)
         else:
             status = hold_format(agent) if args else _read(agent)
     if as_json:
@@ -79,50 +70,12 @@ def cluster_format(
 
 
 def hold_format(agent: HTTPClient) -> FormatStatus:
-    """Hold the present format, also on servers of format 10. Raises AgentError or Failure."""
-    if (answer := _if_known(agent, "PUT", FORMAT, body={"Hold": True})) is not None:
-        return answer.decode(FormatStatus)
-    now = _older_settings(agent)
-    tag = with_mark(now.upgrade_version_tag, holds=True)
-    desired = msgspec.to_builtins(msgspec.structs.replace(now, upgrade_version_tag=tag))
-    if not agent.put(AUTOPILOT, {"cas": str(now.modify_index)}, body=desired).decode(bool):
-        raise Failure("Error: autopilot's configuration changed meanwhile; run the command again")
-    return _older_status(holds=True)
+    """Hold the present format. Raises AgentError."""
+    return agent.put(FORMAT, body={"Hold": True}).decode(FormatStatus)
 
 
 def _read(agent: HTTPClient) -> FormatStatus:
-    if (answer := _if_known(agent, "GET", FORMAT)) is not None:
-        return answer.decode(FormatStatus)
-    status = _older_status(holds=MARK in _older_settings(agent).upgrade_version_tag)
-    echo("Warning: this agent or the leader is not upgraded, and knows no later format.", err=True)
-    return status
-
-
-def _release(agent: HTTPClient, *, permanently: bool) -> FormatStatus:
-    body = {"Hold": False} if permanently else {"Release": True}
-    if (answer := _if_known(agent, "PUT", FORMAT, body=body)) is None:
-        raise Failure("Error: upgrade this agent and every server before you release the hold")
-    return answer.decode(FormatStatus)
-
-
-def _if_known(agent: HTTPClient, method: str, path: str, *, body: Any = b"") -> Response | None:
-    """The response; ``None`` if the agent or the leader is too old for the route."""
-    try:
-        return agent.request(method, path, body=body)
-    except Refused as error:
-        if isinstance(error, NotFound) or error.code is ErrorCode.OLDER_SERVER:
-            return None
-        raise
-
-
-def _older_settings(agent: HTTPClient) -> AutopilotConfiguration:
-    if _if_known(agent, "GET", QUOTA) is None:
-        raise Failure("Error: the format hold needs Lictor 0.3.0 or later on the agent and servers")
-    return agent.get(AUTOPILOT).decode(AutopilotConfiguration)
-
-
-def _older_status(*, holds: bool) -> FormatStatus:
-    return FormatStatus(format=MARKED_FORMAT, supported=MARKED_FORMAT, hold=holds, older_servers=())
+    return agent.get(FORMAT).decode(FormatStatus)
 
 
 def _print(status: FormatStatus) -> None:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
-from lictor.client.errors import NotFound, PermissionDenied
+from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.error_codes import ErrorCode
@@ -133,10 +133,7 @@ def _begin(settings: ConnectionSettings, file: TokenFile, *, force: bool) -> Jou
         raise Failure(f"Error: the token in {file.path} does not have the policy global-management")
     if old.auth_method or old.expiration_time:
         raise Failure(f"Error: the token in {file.path} expires or is from a login; get a new one")
-    try:
-        found = client.get("/v1/lictor/acl/token-users").decode(_Users)
-    except NotFound:  # an older agent
-        found = _Users([], ["all agents"])
+    found = client.get("/v1/lictor/acl/token-users").decode(_Users)
     if found.unknown:
         echo(f"Warning: cannot tell if these use the token: {', '.join(found.unknown)}", err=True)
     if found.users:

@@ -10,9 +10,8 @@ from msgspec.structs import replace
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.client.errors import AgentError, Refused
+from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
-from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
 from lictor.registry.model.federation import FederationStatus
@@ -84,7 +83,7 @@ def rotate_mesh_root(
             raise Failure(
                 "Error: the root is rotated, but TCP connections and streams are still open in "
                 + ", ".join(unclosed),
-                f"Upgrade any server of an older release, and end a hold with {RELEASE_COMMAND}.",
+                f"End the format hold there with {RELEASE_COMMAND}.",
                 f"Then run `{CLOSING_COMMAND}`.",
             )
     report(CLOSED if closes else KEPT)
@@ -118,12 +117,7 @@ def _unclosed(agent: HTTPClient, timeout: float, before: int, report: Report) ->
 
 def _hosts(agent: HTTPClient, timeout: float) -> set[tuple[str, str, int]]:
     """The recorded hosts; none if the cluster does not manage them."""
-    try:
-        answer = Deadline(timeout).retry(lambda: agent.get("/v1/lictor/hosts"))
-    except Refused as error:
-        if error.code is ErrorCode.OLDER_SERVER:
-            return set()
-        raise
+    answer = Deadline(timeout).retry(lambda: agent.get("/v1/lictor/hosts"))
     return {(it.datacenter, it.name, it.enrolled_at) for it in answer.decode(list[HostInfo])}
 
 

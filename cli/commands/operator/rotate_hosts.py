@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from lictor.client.errors import Refused
-from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.registry.model.hosts import RotatedSecret
@@ -38,13 +36,8 @@ REMEDIES: Final = {
 
 
 def read_progress(agent: RetryingAgent) -> RotationProgress:
-    """The cluster's progress. A cluster of an older release does not manage its hosts."""
-    try:
-        return agent.send("GET", PATH).decode(RotationProgress)
-    except Refused as error:
-        if error.status == 404 or error.code is ErrorCode.OLDER_SERVER:
-            return RotationProgress(managed=False)
-        raise
+    """The cluster's progress."""
+    return agent.send("GET", PATH).decode(RotationProgress)
 
 
 def rotate_hosts(

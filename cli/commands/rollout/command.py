@@ -88,7 +88,7 @@ PERCENT: Final = _number("percent", 0, 100, "%")
 @flag(
     "-allow-unmeasured",
     BOOL,
-    "Go on although some callers are not measured, such as native clients and older proxies.",
+    "Go on although some callers are not measured, such as native clients.",
     default=...,
 )
 @flag("-abort", BOOL, "End an unfinished rollout, and restore the weights from before it.")

@@ -27,8 +27,8 @@ PROGRESS_INTERVAL: Final = 10.0
 PERCENTILES: Final = ("P50", "P95", "P99")
 SWITCH_ADVICE: Final = "To move all traffic at once, without a comparison, use -steps=100."
 DRAIN_ADVICE: Final = (
-    "To end them, stop that version's instances or restart those callers. Proxies of Lictor 0.4 "
-    "or earlier, and an Envoy in a container or from -bootstrap, may not close them."
+    "To end them, stop that version's instances or restart those callers. An Envoy in a "
+    "container or from -bootstrap may not close them."
 )
 TITLES: Final = {"succeeded": "Done", "rolled-back": "Rolled back", "stopped": "Stopped"}
 

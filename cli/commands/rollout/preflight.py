@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from lictor.cli.commands.operator.deadline import Deadline
-from lictor.client.errors import AgentError, NotFound
+from lictor.client.errors import AgentError
 from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import HTTP_LIKE
@@ -113,13 +113,7 @@ def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) 
     warnings = [*_check_routes(chain, resolver), *_lost_failover(resolver, state.old, state.new)]
     warnings += _lost_affinity(resolver)
     _check_failover(resolver, state.new)
-    try:
-        figures = api.figures()
-    except NotFound as error:
-        raise Failure(
-            "Error: this agent has no figures by subset",
-            "Upgrade the servers, the agents and the callers' proxies to Lictor 0.3.0 or later.",
-        ) from error
+    figures = api.figures()
     needs_all = not (state.settings.allow_unmeasured or state.run)
     deadline = Deadline(REPORT_INTERVAL + 1)  # a new leader has not heard from every caller yet
     while needs_all and figures.uncounted and deadline.pause():
@@ -207,7 +201,7 @@ def _unmeasured(figures: Breakdown) -> Iterator[str]:
     if uncounted := figures.uncounted:
         yield (
             f"the requests of {counted(uncounted, 'calling service')} are moved but not measured; "
-            "older proxies, Envoys without the access log service, native clients and other "
+            "Envoys without the access log service, native clients and other "
             "datacenters do not count by subset"
         )
 

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from lictor.cli.api.federation import probe_federation
+from lictor.cli.api.federation import read_federation
 from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, Refused, parsing_response
@@ -65,8 +65,7 @@ class ServiceAPI:
 
     def federation(self) -> str:
         """Identifies the datacenters that share this one's entries; empty if none does."""
-        found = probe_federation(self._agent)
-        return found.federation if found else ""
+        return read_federation(self._agent).federation
 
     def token_expiry(self) -> float:
         """When the token expires, in seconds since the epoch; infinity if it does not."""

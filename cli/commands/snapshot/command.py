@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 TRANSFER_TIMEOUT: Final = 600.0
 """The read timeout, in seconds, while the agent saves or restores a snapshot."""
+DRY_RUN: Final = "/v1/lictor/snapshot/dry-run"
 CHUNK_BYTES: Final = 1 << 20
 
 snapshot = Group(
@@ -246,9 +247,9 @@ def restore(
     query = {name: "true" for name, is_given in consents.items() if is_given}
     report = losses.Report()
     with error_prefix("Error restoring snapshot"):
-        # Also before an import: an older agent would drop intentions without refusing.
+        # Also before an import, whose losses the operator must see first.
         if dry_run or (is_consul_archive(content) and _is_lictor(agent)):
-            report = _dry_run(agent, content, query).decode(losses.Report)
+            report = _upload(agent, DRY_RUN, content, query, label="Checking").decode(losses.Report)
             _echo_losses(report.losses)
             _echo_section("Behaves differently than in Consul:", report.differences)
         if report.refused:
@@ -304,19 +305,6 @@ def _is_lictor(agent: HTTPClient) -> bool:
     except Refused as error:
         return error.status != 404
     return True
-
-
-def _dry_run(agent: HTTPClient, content: bytes, query: dict[str, str]) -> Response:
-    """The report of a restore. It has its own route, as an older agent ignores a parameter."""
-    try:
-        return _upload(agent, "/v1/lictor/snapshot/dry-run", content, query, label="Checking")
-    except Refused as error:
-        if error.status not in {404, 413}:  # an unknown route has a body limit
-            raise
-        raise AgentError(
-            f"{error}. Nothing was changed: a dry run or an import from Consul needs an agent of"
-            " this release"
-        ) from error
 
 
 def _upload(

@@ -75,8 +75,6 @@ def adopt(borrowed: socket.socket, address: Address) -> socket.socket:
     if address.path:
         borrowed = _UnixListener(fileno=borrowed.detach())
         borrowed.file = Path(address.path)
-    else:
-        keepalive.enable(borrowed)  # an earlier release may have opened it
     borrowed.settimeout(0.0)
     return borrowed
 

@@ -138,7 +138,7 @@ class ListenerGate:
             reply = await self._agent.request("PUT", PATH, {}, body=body, timeout=GRACE)
             return dict(zip(claimed, reply.decode(ListenerGrants).refusals, strict=False))
         except AgentFailure as failure:
-            if _lacks_route(failure):  # Consul or an older release: the first to bind wins
+            if _lacks_route(failure):  # Consul, or a blocked route: the first to bind wins
                 return dict.fromkeys(claimed, "")
             earlier = self._refusals or {}
             return {at: earlier.get(at, f"not granted by the agent: {failure}") for at in claimed}

@@ -101,10 +101,7 @@ class Declaration:
 
     async def _is_applied(self) -> bool:
         body = {"Items": [self._entry]}
-        try:
-            response = await self._agent.request("POST", "/v1/lictor/apply/claims", body=body)
-        except NotFound:  # an older agent
-            return False
+        response = await self._agent.request("POST", "/v1/lictor/apply/claims", body=body)
         return bool(response.value().get("Claims"))
 
     def _explain(self, error: AgentError) -> str:

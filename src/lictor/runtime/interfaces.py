@@ -186,16 +186,6 @@ class Disk(Protocol):
         """Run a long ``action`` on a second thread; calls run in the order made."""
 
 
-class Pinned(Protocol):
-    """Bytes that are stored for cheap repeated sending."""
-
-    def write_to(self, transport: asyncio.WriteTransport) -> None:
-        """Send them, as ``transport.write`` would."""
-
-    def close(self) -> None:
-        """Release them; what was sent still arrives."""
-
-
 class Offload(Protocol):
     """Runs long computations beside the event loop."""
 
@@ -225,8 +215,6 @@ class Runtime:
     """Fast, but whoever sees its output can predict the rest. See ``secure_rng``."""
     disk: Disk
     network: Network
-    pin: Callable[[bytes], Pinned | None] = lambda _: None
-    """A released field, which Lictor no longer uses or provides."""
     offload: Offload = run_inline
     memory_limit: Callable[[], int] = lambda: 0
     """The bytes of memory that this process may use now; 0 if unknown. It reads a few files."""
@@ -258,7 +246,6 @@ __all__ = [
     "Disk",
     "Listener",
     "Network",
-    "Pinned",
     "Prompter",
     "Replacement",
     "Runtime",

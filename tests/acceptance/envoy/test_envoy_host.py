@@ -175,7 +175,7 @@ def site(tmp_path_factory):
         logs = {"Enabled": True, "Type": "file", "Path": str(site.log)}
         configure(agent, "proxy-defaults", "global", Config={"protocol": "http"}, AccessLogs=logs)
         site.public = register(agent, "api", serve(stack).server_port, upstreams=ports)
-        # as another Envoy of an earlier release would hold it
+        # as an Envoy that Consul has configured would hold it
         site.rival = stack.enter_context(
             socket.create_server(("127.0.0.1", site.taken), reuse_port=True)
         )

@@ -65,21 +65,11 @@ def test_an_environment_file_keeps_its_own_address(monkeypatch, name, value, exp
     assert with_environment({}).address == expected
 
 
-async def test_a_proxy_uses_the_port_only_while_an_older_agent_runs(control, monkeypatch):
-    async def respond(reader, writer):
-        with closing(writer):
-            await reader.readuntil(b"\r\n\r\n")
-            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nold")
-
+async def test_a_proxy_never_uses_the_port_in_place_of_a_missing_socket():
     address = agent_address(HTTPClient(with_environment({})))
-    async with await asyncio.start_server(respond, "127.0.0.1", 0) as port:
-        monkeypatch.setattr(agent_client, "DEFAULT_PORT", port.sockets[0].getsockname()[1])
-        with closing(agent_client.HttpAgent(address, system_runtime())) as agent:
-            with pytest.raises(AgentUnreachable):
-                await agent.request("GET", "/", {}, timeout=30)
-            control.chmod(0o600)
-            assert (await agent.request("GET", "/", {}, timeout=30)).body == b"old"
-    assert with_environment({}).address == DEFAULT_ADDRESS
+    agent = agent_client.HttpAgent(address, system_runtime())
+    with closing(agent), pytest.raises(AgentUnreachable, match="No such file"):
+        await agent.request("GET", "/", {}, timeout=30)
 
 
 def test_a_proxy_on_the_socket_finds_its_predecessor_on_the_port():

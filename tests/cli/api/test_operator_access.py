@@ -16,7 +16,7 @@ def flags_of(tmp_path, monkeypatch):
     monkeypatch.setattr(operator_access, "AGENT_UNIT", str(tmp_path / "unit"))
     monkeypatch.setattr(operator_access, "AGENT_SOCKET", str(tmp_path / "socket.http"))
     tmp_path.chmod(0o700)
-    (tmp_path / "agent.json").write_text('{"https_port": 1, "ca_file": "/ca.pem"}')
+    (tmp_path / "unit").touch()
     (tmp_path / "management.token").write_text("secret")
     return lambda command, environment=(), **flags: default_flags(
         command.split(), flags, dict(environment), str(tmp_path)
@@ -26,10 +26,9 @@ def flags_of(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "command", ["kv get", "doctor", "host invite", "connect ca get-config", "connect set-protocol"]
 )
-def test_the_token_goes_to_the_local_agent_over_tls(flags_of, tmp_path, command):
+def test_the_token_goes_to_the_socket_of_the_local_agent(flags_of, tmp_path, command):
     assert flags_of(command, datacenter="dc2", stale=False, token=None) == {
-        "http_addr": "https://127.0.0.1:1",
-        "ca_file": "/ca.pem",
+        "http_addr": f"unix://{tmp_path}/socket.http",
         "token_file": str(tmp_path / "management.token"),
     }
 
@@ -41,15 +40,6 @@ def test_a_flag_or_variable_turns_it_off(flags_of, value):
     for name in ("HTTP_ADDR", "HTTP_TOKEN", "HTTP_TOKEN_FILE", "HTTP_SSL_VERIFY", "SERVER_ADDRS"):
         for prefix in ("CONSUL_", "LICTOR_"):
             assert flags_of("doctor", {prefix + name: value}) == {}
-
-
-def test_an_installed_agent_is_reached_by_its_socket_whatever_its_certificate(flags_of, tmp_path):
-    (tmp_path / "unit").touch()
-    (tmp_path / "agent.json").unlink()
-    assert flags_of("snapshot save") == {
-        "http_addr": f"unix://{tmp_path}/socket.http",
-        "token_file": str(tmp_path / "management.token"),
-    }
 
 
 def test_no_workload_gets_it(flags_of):
@@ -66,7 +56,7 @@ def test_the_listed_commands_exist():
         assert not inner or inner[0] in main.load(name).commands
 
 
-@pytest.mark.parametrize("name", ["agent.json", "management.token"])
+@pytest.mark.parametrize("name", ["unit", "management.token"])
 def test_it_needs_both_files(flags_of, tmp_path, name):
     (tmp_path / name).unlink()
     assert flags_of("kv get") == {}
@@ -82,7 +72,6 @@ def test_the_directory_must_be_private_and_the_callers(flags_of, tmp_path, monke
 
 def test_without_it_only_commands_for_the_agent_get_roots_secret(flags_of, tmp_path, monkeypatch):
     monkeypatch.setenv("LICTOR_AGENT_SOCKET", operator_access.AGENT_SOCKET)
-    (tmp_path / "unit").touch()
     (tmp_path / "management.token").unlink()
     assert flags_of("reload") == {}  # the agent is down
     monkeypatch.setattr(operator_access, "fetch_tokens", lambda _: HostTokens("own"))

@@ -143,7 +143,7 @@ def test_a_certificate_proves_only_the_key_of_its_own_host(folder):
         s1.proven_by(foreign.cert_chain_pems[0].bytes().decode(), folder.root)
 
 
-@pytest.mark.parametrize("fault", ["", "older", "unknown", "keyless", "foreign", "rpc"])
+@pytest.mark.parametrize("fault", ["", "unknown", "keyless", "foreign", "rpc"])
 def test_an_adoption_that_would_lock_out_a_host_names_it(folder, agent, server, monkeypatch, fault):
     def member(name, status=1):
         tags = {"role": "consul", "dc": "dc1"}
@@ -160,7 +160,7 @@ def test_an_adoption_that_would_lock_out_a_host_names_it(folder, agent, server, 
             member("s1"),
             member("s9", status=4 if fault == "unknown" else 3),
         ),
-        "GET /v1/agent/self": {"DebugConfig": {} if fault == "older" else {"TLS": files}},
+        "GET /v1/agent/self": {"DebugConfig": {"TLS": files}},
     }
     if fault == "keyless":
         s1 = s1._replace(certificate="")

@@ -241,7 +241,6 @@ def test_the_wait_ends_when_the_agent_turns_out_to_be_a_copy(tmp_path, monkeypat
     ("status", "body", "datacenters", "complaint"),
     [
         (200, "ready", ["dc1", "dc2"], None),
-        (404, "", ["dc1", "dc2"], None),
         (503, f"not ready: {AWAITS_REMOVAL}", ["dc1", "dc2"], None),
         (503, "not ready: nobody reaches it", ["dc1", "dc2"], "nobody reaches it"),
         (200, "ready", ["dc2"], "primary dc1"),
@@ -254,7 +253,6 @@ def test_a_leader_alone_makes_no_member_ready(
     monkeypatch.setattr(system, "run", lambda *_: "")
     agent.answers["GET /v1/lictor/ready"] = reply(status, body.encode())
     agent.answers["GET /v1/status/leader"] = "10.0.0.1:8300"
-    agent.answers["GET /v1/status/peers"] = [["10.0.0.1:8300"]]
     agent.answers["GET /v1/catalog/datacenters"] = [datacenters]
     off, http = Listen("127.0.0.1", -1), Listen("127.0.0.1", int(agent.address.split(":")[1]))
     config = AgentConfig(

@@ -193,7 +193,7 @@ def test_a_dry_run_gives_the_report_of_the_restore(lictor, agent, reply, from_co
 
 
 @pytest.mark.parametrize("flags", [[], ["-dry-run"]])
-def test_an_older_agent_is_never_asked_to_import(lictor, agent, reply, from_consul, flags):
+def test_nothing_is_imported_after_a_failed_dry_run(lictor, agent, reply, from_consul, flags):
     agent.answers[DRY_RUN] = reply(404, b"Invalid URL path")
     assert lictor("snapshot", "restore", *flags, from_consul).code == 1
     assert "PUT /v1/snapshot" not in agent.bodies

@@ -87,9 +87,3 @@ def test_a_job_shows_its_outgoing_calls_without_a_flag(agent, lictor, reply):
     found = lictor("connect", "tap", "-count=1", "api")
     assert all(text in found.stdout for text in details.values())
     assert ["outgoing" in each for each in agent.requests if "/tap" in each] == [False, True]
-
-
-def test_an_agent_that_ignores_outgoing_is_an_error(agent, lictor):
-    agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]})
-    found = lictor("connect", "tap", "-outgoing", "-count=1", "api")
-    assert (found.code, found.stdout) == (1, "")

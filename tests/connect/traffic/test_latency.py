@@ -35,7 +35,7 @@ def builtin(durations):
     return edges_between(stats.Report(), tallied(durations), "web", serves_http=True)
 
 
-def older(durations):
+def coarse(durations):
     return [msgspec.structs.replace(each, fine_latencies=None) for each in envoy(durations)]
 
 
@@ -58,8 +58,8 @@ def test_percentiles_are_close(proxy, typical, spread):
     assert (edge.p50_range, edge.p99_range, sum(edge.latencies)) == (None, None, 120)
 
 
-def test_what_an_older_proxy_has_counted_is_a_range():
-    (edge,) = edges(envoy([0.02] * 80), older([0.126] * 18), older([30] * 2))
+def test_a_report_without_fine_buckets_gives_a_range():
+    (edge,) = edges(envoy([0.02] * 80), coarse([0.126] * 18), coarse([30] * 2))
     assert (edge.p50, edge.p50_range) == (pytest.approx(0.02, rel=0.08), None)
     assert (edge.p95_range, edge.p99_range) == ((0.1, 0.25), (10, None))
 

@@ -59,7 +59,7 @@ def test_a_listener_keeps_its_port_to_itself_across_restarts_of_the_agent():
     assert not shares_port(changed)
 
 
-def test_a_listener_of_an_earlier_release_keeps_its_socket_options():
+def test_a_listener_from_consul_keeps_its_socket_options():
     (first,) = Envoy({NAME: "0123456789abcdef"}).read()
     (changed,) = Envoy({NAME: first.version}, stat_prefix="changed").read()
     for each in (first, changed):

@@ -764,14 +764,14 @@ def test_many_routes_fit_on_a_page_and_the_header_follows_the_router(tab, api):
     assert tab.main.bounding_box()["height"] < 2200
 
 
-def test_a_job_is_listed_by_its_name_also_under_an_older_leader(tab, api):
+def test_a_job_is_listed_by_its_name_also_without_figures(tab, api):
     job = {"Service": "export-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
     job |= {"Meta": {"lictor-outbound-only": "true"}, "Proxy": {"DestinationServiceName": "export"}}
     api.register("w", job)
-    older = {"status": 500, "headers": {"X-Lictor-Error": "older-server"}}
-    tab.page.route("**/traffic/services*", lambda route: route.fulfill(**older))
+    failure = {"status": 500, "headers": {"X-Lictor-Error": "no-leader"}}
+    tab.page.route("**/traffic/services*", lambda route: route.fulfill(**failure))
     tab.open("services")
-    tab.shows("1 job running", "once the servers run")
+    tab.shows("1 job running", "figures are not available")
     tab.lacks("sidecar-proxy")
     tab.click("export")
     expect(tab.main.locator("tbody")).to_contain_text("exportjob")

@@ -122,7 +122,7 @@ export function traffic(signal, name) {
         subsets.Uncounted > 0 &&
           notice(
             "warn",
-            `The traffic of ${number(subsets.Uncounted)} of the calling services is missing. Native and proxyless clients, older proxies, Envoys without the access log service and callers in other datacenters are not counted by subset or route.`,
+            `The traffic of ${number(subsets.Uncounted)} of the calling services is missing. Native and proxyless clients, Envoys without the access log service and callers in other datacenters are not counted by subset or route.`,
           ),
         subsets.Rows.length + routes.Rows.length > 0
           ? [

@@ -7,13 +7,11 @@ missing socket is never a reason to use a port.
 from __future__ import annotations
 
 import os
-import stat
 from collections.abc import Mapping
 from typing import Final
 
 VARIABLE: Final = "LICTOR_AGENT_SOCKET"
-"""The HTTP socket, for a process that is given no address. Release 0.4.0 ignores it, so the units
-that set it also work after a downgrade."""
+"""The HTTP socket, for a process that is given no address."""
 INSTALLED: Final = "/run/lictor-control/socket.http"
 DEFAULT_MARKER: Final = "/etc/systemd/system/lictor.service.d/default-address.conf"
 """Says that the installed agent is the one at the default address, which could also be Consul."""
@@ -22,9 +20,6 @@ HTTP_SUFFIX: Final = ".http"
 GRPC_SUFFIX: Final = ".grpc"
 
 CONTROL_MODE: Final = 0o700
-OLDER_CONTROL_MODE: Final = 0o600
-"""The mode tells the releases apart in one system call. Two calls could find the control socket
-without the others while systemd removes the folder of a killed agent."""
 
 
 def default_path(environment: Mapping[str, str] = os.environ) -> str:
@@ -43,12 +38,3 @@ def is_default(path: str) -> bool:
 def grpc_socket(path: str) -> str:
     """The gRPC socket beside the HTTP socket ``path``."""
     return path.removesuffix(HTTP_SUFFIX) + GRPC_SUFFIX
-
-
-def older_agent_runs(path: str) -> bool:
-    """Whether the agent that would serve ``path`` is of release 0.4.0, which has only its ports."""
-    try:
-        mode = os.lstat(path.removesuffix(HTTP_SUFFIX)).st_mode
-    except OSError:
-        return False
-    return path.endswith(HTTP_SUFFIX) and mode == stat.S_IFSOCK | OLDER_CONTROL_MODE

@@ -27,7 +27,7 @@ class HostTokens(msgspec.Struct, frozen=True):
 
 
 def fetch_tokens(http_socket: str) -> HostTokens | None:
-    """Those for this process; ``None`` if the agent is down or of an older release."""
+    """Fetch the tokens for this process; ``None`` if the agent is down."""
     control = http_socket.removesuffix(HTTP_SUFFIX)
     try:
         with socket.socket(socket.AF_UNIX) as connection:

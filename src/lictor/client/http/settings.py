@@ -124,6 +124,6 @@ def with_environment(
         fields.pop("token_file", None)  # an argument wins over any variable
     fields |= {field: value for field, value in given.items() if value is not None}
     path = agent_socket.default_path(os.environ if environment is None else environment)
-    if path and not fields.get("ssl") and not agent_socket.older_agent_runs(path):
+    if path and not fields.get("ssl"):
         fields.setdefault("address", f"unix://{path}")
     return ConnectionSettings(**fields)

@@ -33,10 +33,7 @@ export function success(figures) {
 export const load = (figures) => `${rate(figures.Rate)}${isTCP(figures) ? " new" : ""}`;
 
 /** @param {Unavailable} reason */
-export const noFigures = ({ unavailable, code }) =>
-  code === "older-server"
-    ? notice("info", "Each service's figures and charts appear once the servers run this agent's release.")
-    : notice("warn", `The traffic figures are not available: ${unavailable}`);
+export const noFigures = ({ unavailable }) => notice("warn", `The traffic figures are not available: ${unavailable}`);
 
 /** @param {number} seconds */
 export const newLeaderHint = (seconds) =>
