@@ -1,4 +1,4 @@
-"""Error codes on the wire, their derivation from older texts, and that only codes decide."""
+"""Error codes on the wire, their derivation from Consul's texts, and that only codes decide."""
 
 import json
 import pickle
@@ -10,7 +10,7 @@ import pytest
 
 import lictor.client as lc
 from lictor.client.errors import refusal
-from lictor.error_classifier import code_of_report, code_of_response
+from lictor.error_classifier import code_of_response
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.registry import errors
 from lictor.registry.http.routing.errors import StatusError, status_of
@@ -20,13 +20,6 @@ from lictor.registry.rpc.protocol import Failed
 SOURCE = Path(__file__).resolve().parents[1] / "src" / "lictor"
 RPC = "rpc error making call: "
 LACKS = "Permission denied: token with AccessorID 'a' lacks permission 'key:read' on "
-
-
-class ReleasedFailed(msgspec.Struct, array_like=True, tag=2):
-    """``Failed`` as every release up to 0.2.0 declares it."""
-
-    kind: str
-    message: str
 
 
 def received(failure):
@@ -43,23 +36,8 @@ def test_every_code_survives_two_hops_whatever_the_text():
         assert received(codec.failed(received(codec.failed(error)))).code is code
 
 
-def test_a_release_reads_a_failure_that_has_a_code():
-    sent = msgspec.msgpack.encode(codec.failed(errors.NoToken("why")))
-    assert msgspec.msgpack.decode(sent, type=ReleasedFailed) == ReleasedFailed("NoToken", "why")
-
-
-@pytest.mark.parametrize(
-    ("failure", "code"),
-    [
-        (ReleasedFailed("Refused", f"{RPC}No path to datacenter"), "datacenter-unreachable"),
-        (ReleasedFailed("Refused", "invalid timeout"), "refused"),
-        (ReleasedFailed("Unavailable", "not read back: No cluster leader"), "unavailable"),
-        (ReleasedFailed("PermissionDenied", f'{LACKS}"ACL not found"'), "permission-denied"),
-        (Failed("Refused", "No cluster leader", "of-a-later-release"), "refused"),
-    ],
-)
-def test_the_failure_of_another_release_gets_a_code(failure, code):
-    assert received(failure).code == code
+def test_a_failure_with_an_unknown_code_gets_that_of_its_kind():
+    assert received(Failed("Refused", "No cluster leader", "of-a-later-release")).code == "refused"
 
 
 @pytest.mark.parametrize(
@@ -103,25 +81,6 @@ def test_a_reworded_error_keeps_its_code_and_status():
 )
 def test_a_response_without_a_code_gets_one_from_its_text(status, body, code):
     assert code_of_response(status, body, {}) == code
-
-
-@pytest.mark.parametrize(
-    ("message", "code"),
-    [
-        (f"dc1 did not sign: {RPC}{LACKS}; there is no replication token", "no-replication-token"),
-        (f"joining: dc1 did not sign an intermediate: {RPC}Vault: sealed", "vault-failed"),
-        ('"a" is not a primary datacenter: its primary_datacenter is "b"', "not-primary"),
-        ('the servers of "vault" must be upgraded first', "older-server"),
-        (f"{RPC}A.b cannot be replicated until this datacenter is upgraded", "older-secondary"),
-        ("A.b cannot be used until s1 is upgraded", "upgrade-incomplete"),
-        ("vault-east has no CA", "no-primary-ca"),
-        ("it is already due for renewal; compare the clocks of dc1", "clock-skew"),
-        ("the primary datacenter did not answer in time", "unavailable"),
-    ],
-)
-def test_a_replication_error_is_read_only_if_it_has_no_code(message, code):
-    assert code_of_report("", message) == code
-    assert code_of_report("refused", message) == "refused"
 
 
 def test_the_client_chooses_its_error_by_the_header_and_keeps_the_code_when_pickled():

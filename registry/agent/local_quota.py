@@ -11,7 +11,6 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.definitions import CheckRules
@@ -71,7 +70,7 @@ class LocalQuota:
         limit = self.max_bytes * (1 + RESERVE_SHARE) if is_small else self.max_bytes
         if added > 0 and 0 < limit < self._size_bytes + added:
             raise Refused(
-                f"{phrases.QUOTA_EXCEEDED}: the services and checks of this agent take "
+                f"state quota exceeded: the services and checks of this agent take "
                 f"{mebibytes(self._size_bytes)} of {mebibytes(self.max_bytes)}; deregister some, "
                 "or give the agent more memory",
                 code=ErrorCode.QUOTA_EXCEEDED,

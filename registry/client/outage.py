@@ -132,4 +132,4 @@ def unreachable(address: str, error: OSError) -> str:
     """The error for a server that cannot be dialed."""
     host, _, port = address.rpartition(":")
     reason = dial_failed(host.strip("[]"), int(port), error)
-    return f"{phrases.RPC_ERROR}: no server is reachable: {reason}"
+    return f"rpc error: no server is reachable: {reason}"

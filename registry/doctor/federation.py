@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.error_classifier import code_of_report, says_not_admitted
-from lictor.error_codes import DENIALS, ErrorCode
+from lictor.error_classifier import says_not_admitted
+from lictor.error_codes import DENIALS, ErrorCode, parse_code
 from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.responses import CARoots
@@ -363,6 +363,6 @@ def _causes(streams: list[StreamReport]) -> str:
 
 
 def _remedy(secondary: Datacenter, stream: StreamReport) -> str:
-    code = code_of_report(stream.last_error_code, stream.last_error_message)
+    code = parse_code(stream.last_error_code) or ErrorCode.FAILED
     fix = REMEDIES.get(code, "Read the logs of the leaders of {secondary} and {primary}.")
     return fix.format(primary=secondary.primary, secondary=secondary.name)

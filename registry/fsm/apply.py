@@ -8,7 +8,6 @@ from typing import Final, get_args
 
 import structlog
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import log_entry
@@ -92,7 +91,7 @@ def apply_in_order(
             log.exception(
                 "fsm failed to apply command", index=tx.index, command=type(command).__name__
             )
-            result = RegistryError(f"{phrases.INTERNAL_ERROR}: {error}", code=ErrorCode.INTERNAL)
+            result = RegistryError(f"internal error: {error}", code=ErrorCode.INTERNAL)
         results.append(result)
         refused = isinstance(result, RegistryError)
         unrecorded.append(Applied(tx.index, state.time, entry, tx.changes, refused))

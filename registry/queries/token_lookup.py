@@ -41,7 +41,7 @@ class PrimaryDown(PermissionDenied):
     def __init__(self, remote: RemoteTokens, accessor: str) -> None:
         super().__init__(
             f'{phrases.PERMISSION_DENIED}: the primary datacenter "{remote.primary}" cannot be '
-            f'reached to resolve the token, and {phrases.DOWN_POLICY} is "{remote.down_policy}"'
+            f'reached to resolve the token, and acl.down_policy is "{remote.down_policy}"'
         )
         self.allows = remote.down_policy == "allow"
         self.accessor = accessor

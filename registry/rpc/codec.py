@@ -18,7 +18,6 @@ from typing import Any, Final, cast
 import msgspec
 
 from lictor import phrases
-from lictor.error_classifier import code_of_text
 from lictor.error_codes import ErrorCode, parse_code
 from lictor.raft.errors import NotLeader
 from lictor.raft.transport.frames import CONTROL, Control, decode_control, encode_control
@@ -94,13 +93,6 @@ _TAGS: Final[dict[type, str]] = {
     errors.ReadElsewhere: "Overloaded",
 }
 
-_BROAD_KINDS: Final = {
-    "RegistryError": 500,
-    "Refused": 500,
-    "InvalidRequest": 400,
-    "PermissionDenied": 403,
-}
-"""The tags that stand for several codes, with their HTTP status."""
 
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """What msgspec raises for malformed input."""
@@ -281,7 +273,7 @@ def returned(value: object) -> Returned:
 def failed(error: BaseException) -> Failed:
     """Encode an error, so that the caller can raise the same class."""
     if not isinstance(error, RegistryError):
-        return Failed("RegistryError", phrases.INTERNAL_ERROR, ErrorCode.INTERNAL.value)
+        return Failed("RegistryError", "internal error", ErrorCode.INTERNAL.value)
     tag = next(_TAGS[kind] for kind in type(error).__mro__ if kind in _TAGS)
     return Failed(tag, str(error), error.code.value)
 
@@ -290,10 +282,7 @@ def raised(failure: Failed) -> RegistryError:
     """The exception for ``failure``, with the prefix that Consul gives RPC errors."""
     kind = KINDS.get(failure.kind, RegistryError)
     error = kind(f"{phrases.RPC_CALL_FAILED}{failure.message}")
-    if failure.code:
-        error.code = parse_code(failure.code) or kind.code
-    elif failure.kind in _BROAD_KINDS:
-        error.code = code_of_text(failure.message, _BROAD_KINDS[failure.kind]) or kind.code
+    error.code = parse_code(failure.code) or kind.code
     return error
 
 

@@ -297,7 +297,7 @@ class Caller(Framed):
     def _start(self, call: Call, *, is_full: bool) -> int:
         if not is_known(call, self._opening.version):
             raise errors.Refused(
-                f"{phrases.RPC_CALL_FAILED}the server is {phrases.OLDER_RELEASE}",
+                f"{phrases.RPC_CALL_FAILED}the server is of an older release",
                 code=ErrorCode.OLDER_SERVER,
             )
         transport = self.transport

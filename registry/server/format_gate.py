@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.commands.cluster import SetAutopilot, SetFormat
@@ -58,5 +57,5 @@ def _keeping_hold(command: SetAutopilot, held: int) -> SetAutopilot:
 def _needs_upgrade(what: str, since: int, older: Mapping[str, int]) -> Refused:
     names = ", ".join(sorted(name for name, has in older.items() if has < since))
     return Refused(
-        f"{what} {phrases.UNUSABLE_UNTIL} {names} is upgraded", code=ErrorCode.UPGRADE_INCOMPLETE
+        f"{what} cannot be used until {names} is upgraded", code=ErrorCode.UPGRADE_INCOMPLETE
     )

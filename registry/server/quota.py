@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
@@ -198,7 +197,7 @@ class StateQuota:
             self._next_log = now + LOG_INTERVAL
             log.warning("state quota refused a write", accessor=accessor, quota=self.max_bytes)
         return Refused(
-            f"{phrases.QUOTA_EXCEEDED}: {cause}; delete data, or raise limits.state_max_bytes",
+            f"state quota exceeded: {cause}; delete data, or raise limits.state_max_bytes",
             code=ErrorCode.QUOTA_EXCEEDED,
         )
 

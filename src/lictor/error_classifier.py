@@ -1,8 +1,8 @@
 """Finds the code of an error that another program reported. Only this module reads wording.
 
-Consul and Lictor up to 0.2.0 send no code, and neither does one operation of a transaction. Their
-messages are chains, ``context: context: cause``, and may quote a user's text. So a pattern must
-match from the start of a link, the outermost match counts, and no link begins after a quote.
+Consul sends no code, and neither does one operation of a transaction. Their messages are chains,
+``context: context: cause``, and may quote a user's text. So a pattern must match from the start of
+a link, the outermost match counts, and no link begins after a quote.
 """
 
 from __future__ import annotations
@@ -14,21 +14,12 @@ from typing import Final
 from . import phrases
 from .error_codes import DENIALS, HEADER, ErrorCode, code_of_status, parse_code
 
-OUTCOME: Final = "x-lictor-outcome"
-"""The header of a write's 500: ``refused``, or ``unknown`` if it may have been applied."""
-
 MAX_LINKS: Final = 8
 
 _DENIED: Final = phrases.PERMISSION_DENIED
 
 TEXTS: Final[tuple[tuple[ErrorCode, tuple[int, ...], str], ...]] = (
-    (ErrorCode.NO_REPLICATION_TOKEN, (500,), f"(.*; )?there is {phrases.NO_REPLICATION_TOKEN}$"),
     (ErrorCode.TOKEN_REQUIRED, (403, 409), f"{_DENIED}: (the )?anonymous token "),
-    (
-        ErrorCode.TOKEN_UNRESOLVED,
-        (403,),
-        f"{_DENIED}: (?!.*{phrases.LACKS_PERMISSION}).*{phrases.DOWN_POLICY}",
-    ),
     (ErrorCode.PERMISSION_DENIED, (403, 409), _DENIED),
     (ErrorCode.ACL_NOT_FOUND, (403,), phrases.ACL_NOT_FOUND),
     (ErrorCode.ACL_DISABLED, (401, 500), phrases.ACL_DISABLED),
@@ -51,16 +42,6 @@ TEXTS: Final[tuple[tuple[ErrorCode, tuple[int, ...], str], ...]] = (
     (ErrorCode.NO_LEADER, (500,), f"{phrases.NO_LEADER}$"),
     (ErrorCode.NO_SERVERS, (500,), f"{phrases.NO_SERVERS}$"),
     (ErrorCode.DATACENTER_UNREACHABLE, (500,), phrases.NO_PATH),
-    (ErrorCode.QUOTA_EXCEEDED, (500,), phrases.QUOTA_EXCEEDED),
-    (ErrorCode.VAULT_FAILED, (500,), phrases.VAULT),
-    (ErrorCode.OLDER_SERVER, (500,), f"the server is {phrases.OLDER_RELEASE}"),
-    (ErrorCode.OLDER_SERVER, (500,), f"the servers of .* {phrases.UPGRADE_FIRST}$"),
-    (ErrorCode.OLDER_SECONDARY, (500,), f".* {phrases.UNTIL_UPGRADED_HERE}$"),
-    (ErrorCode.UPGRADE_INCOMPLETE, (500,), f"(?=.* upgraded$).* {phrases.UNUSABLE_UNTIL} "),
-    (ErrorCode.NOT_PRIMARY, (500,), r'"[^"]*" is not a primary datacenter'),
-    (ErrorCode.NO_PRIMARY_CA, (500,), rf"[\w -]+ {phrases.NO_CA}$"),
-    (ErrorCode.CLOCK_SKEW, (500,), rf"[\w ;]*compare the {phrases.CLOCKS}"),
-    (ErrorCode.INTERNAL, (500,), phrases.INTERNAL_ERROR),
 )
 """A code, the HTTP statuses that it comes with, and the pattern of its text. The first counts."""
 
@@ -77,20 +58,9 @@ def code_of_response(status: int, body: str, headers: Mapping[str, str]) -> Erro
         return parse_code(sent) or code_of_status(status)
     if status == 409:  # not decoded as JSON, since a long body has been cut
         return code_of_transaction(re.findall(r'"What":\s*"((?:[^"\\]|\\.)*)', body))
-    if headers.get(OUTCOME) == "unknown":
-        return ErrorCode.UNAVAILABLE
     if code := code_of_text(body, status):
         return code
-    if OUTCOME in headers:
-        return ErrorCode.REFUSED
     return _general_code(body) if status == 500 else code_of_status(status)
-
-
-def code_of_report(sent: str, message: str) -> ErrorCode:
-    """The code of an error in a status report, which has ``sent`` unless it is an older one."""
-    if sent:
-        return parse_code(sent) or ErrorCode.FAILED
-    return code_of_text(message) or _general_code(message)
 
 
 def code_of_operation(reason: str) -> ErrorCode:

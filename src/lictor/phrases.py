@@ -1,8 +1,9 @@
 """The phrases of error messages that must keep their wording, each with who searches for it.
 
 Any other text of a message may change. A phrase keeps its place too: one that begins or ends a
-message today must go on doing so. "Released" programs are those of Lictor 0.2.0 and earlier.
-Newer programs decide by an error's code (``error_codes.py``).
+message today must go on doing so. Lictor's own programs decide by an error's code
+(``error_codes.py``). "The classifier" derives one from the text of Consul's errors, and of the
+failed operations of a transaction (``error_classifier.py``).
 """
 
 from typing import Final
@@ -10,51 +11,42 @@ from typing import Final
 # -- ACLs ------------------------------------------------------------------------------------------
 
 PERMISSION_DENIED: Final = "Permission denied"
-"""Begins a denial. Released proxies, UIs, syncs, Python clients and ``apply``; the audit log."""
+"""Begins a denial. Consul's clients, the classifier and the audit log."""
 
 LACKS_PERMISSION: Final = "lacks permission"
 """Before ``'key:write' on "name"``, where the audit log finds the object of a denial."""
 
 ACL_NOT_FOUND: Final = "ACL not found"
-"""Released proxies, UIs and doctors."""
+"""Consul's clients, and the classifier."""
 
 NOT_ADMITTED: Final = "is not admitted"
 """The doctor, in the reason why a connection to another datacenter has failed."""
 
 ACL_DISABLED: Final = "ACL support disabled"
-"""Released doctors."""
+"""The classifier."""
 
-DOWN_POLICY: Final = "acl.down_policy"
-"""In a denial, and only there, it shows released proxies that the primary datacenter is down."""
 
 ENDPOINT_BLOCKED: Final = "Endpoint is blocked"
-"""Released proxies, which then do without the route."""
+"""The classifier."""
 
 ACCESS_RESTRICTED: Final = "Access is restricted"
-"""Released proxies, which then do without the route."""
+"""The classifier."""
 
 # -- reaching the servers --------------------------------------------------------------------------
 
-RPC_ERROR: Final = "rpc error"
-"""Begins the failure of a call to a server. Released doctors."""
 
 RPC_CALL_FAILED: Final = "rpc error making call: "
-"""Released agents, which add this prefix to a server's error or remove it."""
+"""Agents, which add this prefix to a server's error or remove it."""
 
 NO_LEADER: Final = "No cluster leader"
-"""Ends its message. Released Python clients, CLIs, UIs and doctors."""
+"""Ends its message. Consul's clients, and the classifier."""
 
 NO_SERVERS: Final = "No known Consul servers"
-"""Ends its message. Released Python clients, CLIs and doctors."""
+"""Ends its message. The classifier."""
 
 NO_PATH: Final = "No path to datacenter"
-"""Released agents, proxies, Python clients, UIs and doctors."""
+"""The classifier."""
 
-OLDER_RELEASE: Final = "of an older release"
-"""Released agents and ``apply``, which then use an older call; released doctors."""
-
-INTERNAL_ERROR: Final = "internal error"
-"""Begins its message. Released Python clients, to which a write's outcome is then unknown."""
 
 RETRY_IN: Final = "try again in "
 """Before the ``3s`` that ends a message. Agents take ``Retry-After`` from it."""
@@ -65,42 +57,42 @@ OLDEST_INDEX: Final = "the oldest index is "
 # -- malformed requests ----------------------------------------------------------------------------
 
 INVALID_FILTER: Final = "Failed to create boolean expression evaluator"
-"""Begins its message, before a colon. Released agents, proxies and Python clients."""
+"""Begins its message, before a colon. The classifier."""
 
 UUID_LENGTH: Final = "UUID must be 36 characters"
-"""Released Python clients and ``intention`` commands."""
+"""The classifier."""
 
 UNKNOWN_ENTRY_KIND: Final = "invalid config entry kind"
-"""Released proxies and ``apply``, which then take the kind to have no entries."""
+"""The classifier."""
 
 MALFORMED_ENTRY: Final = "Bad request: Request decoding failed: "
-"""Begins its message. The released ``config write``."""
+"""Begins its message. The classifier."""
 
 # -- missing objects and conflicts -----------------------------------------------------------------
 
 ENTRY_NOT_FOUND: Final = "Config entry not found"
-"""Begins its message. Released Python clients, which then return ``None``."""
+"""Begins its message. The classifier."""
 
 UNKNOWN_SERVICE: Final = "Unknown service"
-"""Released Python clients, when they deregister."""
+"""The classifier."""
 
 UNKNOWN_CHECK: Final = "Unknown check"
-"""Released Python clients, which then register the service again."""
+"""The classifier."""
 
 NO_TTL_CHECK: Final = "does not have associated TTL"
-"""Released Python clients, which then register the service again."""
+"""The classifier."""
 
 INVALID_SESSION: Final = "invalid session"
-"""The locks of released Python clients, which then create another session."""
+"""The classifier."""
 
 NO_SESSION_TO_RENEW: Final = "Session id '{id}' not found"
-"""The whole message. Python clients, whose agent may be too old to send a code."""
+"""The whole message. The classifier."""
 
 MISSING_NODE: Final = "Missing node registration"
-"""Released Python clients and syncs, which then retry."""
+"""The classifier."""
 
 MISSING_SERVICE: Final = "Missing service registration"
-"""Released syncs, which then read the catalog again."""
+"""The classifier."""
 
 STALE_INDEX: Final = "index is stale"
 """Ends the error of a transaction's operation. The sync and the UI."""
@@ -148,7 +140,7 @@ NODE_SYNCED: Final = "Synced node info"
 VERSION_PREFIX: Final = "Consul v"
 """Begins ``consul version``. Puppet's module, Ansible roles and installation scripts."""
 
-# Success lines on stdout, which scripts written against a release may parse.
+# Success lines on stdout, which scripts may parse.
 
 JOINED: Final = "Successfully joined cluster by contacting"
 SNAPSHOT_SAVED: Final = "Saved and verified snapshot to index"
@@ -165,19 +157,6 @@ ROUTER_IGNORED: Final = "has no effect at an API gateway"
 
 PROXY_DENIED: Final = "its token is denied "
 """Begins a proxy's report of a denied request."""
-
-# A released doctor chooses its advice by the following phrases in a replication error, in any
-# letter case. It shows the error up to the first semicolon.
-
-VAULT: Final = "Vault"
-NO_REPLICATION_TOKEN: Final = "no replication token"  # noqa: S105 - an error text
-PRIMARY_SETTING: Final = "primary_datacenter"
-UNTIL_UPGRADED_HERE: Final = "this datacenter is upgraded"
-UNUSABLE_UNTIL: Final = "cannot be used until"
-UPGRADE_FIRST: Final = "must be upgraded first"
-NO_CA: Final = "has no CA"
-CLOCKS: Final = "clocks"
-NO_ANSWER: Final = "does not answer"
 
 # -- errors that clients of Consul, or their own tests, match --------------------------------------
 # They also match some of the above: Patroni tests whether a message begins with INVALID_SESSION,
@@ -270,11 +249,6 @@ REQUEST_LOGGED: Final = "Request finished"
 
 CHECK_USER_AGENT: Final = "Consul Health Check"
 """Applications keep health checks out of their logs by it."""
-
-# -- the quota -------------------------------------------------------------------------------------
-
-QUOTA_EXCEEDED: Final = "state quota exceeded"
-"""Begins the refusal. Clients find its code by this when a released agent has passed it on."""
 
 # -- stored text -----------------------------------------------------------------------------------
 # Each server's state machine writes these itself, so servers of mixed versions must agree on them.

@@ -90,7 +90,10 @@ def test_a_write_without_a_connection_was_not_applied(connect):
         (http("rpc error making call: No cluster leader", 500), lc.NoLeader),
         (http("leadership ended", 500), lc.OutcomeUnknown),
         (http("any text", 500, "X-Lictor-Outcome: unknown"), lc.OutcomeUnknown),
-        (http("invalid timeout", 500, "X-Lictor-Outcome: refused"), lc.InvalidRequest),
+        (
+            http("timeout", 500, "X-Lictor-Outcome: refused", "X-Lictor-Error: refused"),
+            lc.InvalidRequest,
+        ),
         (http("No path to datacenter", 500), lc.Refused),
         (http("<html>", 504), lc.OutcomeUnknown),
         (http("", 429), lc.RateLimited),

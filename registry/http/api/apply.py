@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.raft.config import RaftConfig
 from lictor.registry.compat.encoding import pack
@@ -146,7 +145,7 @@ def _write(kind: str, document: dict[str, Any], format_version: int) -> EntryWri
         return for_version(entry_write(entry), format_version)
     except NeedsUpgrade as new:
         raise Refused(
-            f"{new} {phrases.UNUSABLE_UNTIL} any hold is ended with {RELEASE_COMMAND}, "
+            f"{new} cannot be used until any hold is ended with {RELEASE_COMMAND}, "
             "and every server is upgraded",
             code=ErrorCode.UPGRADE_INCOMPLETE,
         ) from new

@@ -10,7 +10,6 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Gone, Refused, RegistryError, Unavailable
 from lictor.registry.http.routing import audited, datacenter
@@ -167,9 +166,7 @@ class Responder:
             return self.reply(request, Reply(400, b"names must be valid UTF-8"))
         path = redacted(request.sent.target).partition("?")[0]
         log.error("request failed", method=request.sent.method, path=path, exc_info=error)
-        return self.reply(
-            request, Reply(500, phrases.INTERNAL_ERROR.encode(), code=ErrorCode.INTERNAL)
-        )
+        return self.reply(request, Reply(500, b"internal error", code=ErrorCode.INTERNAL))
 
 
 def _drop_frames(error: BaseException | None) -> None:

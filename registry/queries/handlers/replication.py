@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ANONYMOUS_ID
@@ -90,7 +89,7 @@ def _for_secondary(row: Row, version: int) -> Row:
         return name, key, for_version(record, version)
     except NeedsUpgrade as new:
         raise Refused(
-            f"{new} cannot be replicated until {phrases.UNTIL_UPGRADED_HERE}",
+            f"{new} cannot be replicated until this datacenter is upgraded",
             code=ErrorCode.OLDER_SECONDARY,
         ) from new
 

@@ -12,7 +12,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates, intermediates
 from lictor.error_codes import ErrorCode
@@ -100,7 +99,7 @@ class IntermediateSteps:
             message = f"{self._primary.datacenter} did not sign an intermediate: {error}"
             code = error.code if isinstance(error, RegistryError) else ErrorCode.REFUSED
             if isinstance(error, PermissionDenied) and self._primary.lacks_token:
-                message += f"; there is {phrases.NO_REPLICATION_TOKEN}"
+                message += "; there is no replication token"
                 code = ErrorCode.NO_REPLICATION_TOKEN
             elif isinstance(error, PermissionDenied):
                 message += TOKEN_NEEDS
@@ -160,7 +159,7 @@ class IntermediateSteps:
         ):
             raise Refused(
                 "the new intermediate is not valid yet or already due for renewal; compare the"
-                f" {phrases.CLOCKS} of {self._primary.datacenter} with this server's",
+                f" clocks of {self._primary.datacenter} with this server's",
                 code=ErrorCode.CLOCK_SKEW,
             )
 

@@ -17,7 +17,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from lictor import phrases
 from lictor.connect.ca.spiffe import trust_domain
 from lictor.connect.traffic.telemetry import REPORT_INTERVAL, trust_digest
 from lictor.error_codes import ErrorCode
@@ -51,7 +50,7 @@ ABSENCE: Final = 120.0
 """Seconds for which the first phase waits for a failed node that has mesh services."""
 
 EXPIRY_CHECK: Final = 3600.0
-NO_CA: Final = f"the primary datacenter {phrases.NO_CA}"
+NO_CA: Final = "the primary datacenter has no CA"
 
 
 @dataclass(frozen=True, slots=True)

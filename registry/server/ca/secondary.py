@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import structlog
 
-from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
 from lictor.registry.model.commands.base import SERVER, Origin
@@ -142,7 +141,7 @@ class SecondaryCA:
         try:
             until = self._clock.now() + PATIENCE + (wait if index else 0)
             if not await self._clock.wait(self.recheck, until=until):
-                raise Unavailable(f"{self._primary.datacenter} {phrases.NO_ANSWER}")
+                raise Unavailable(f"{self._primary.datacenter} does not answer")
             if not reading.done():
                 return None
             self.recheck.clear()
@@ -159,7 +158,7 @@ class SecondaryCA:
         """Why ``roots`` must not be followed; empty if they may."""
         name, state = self._primary.datacenter, self.store.state
         if not roots.active_root_id:
-            return f"{name} {phrases.NO_CA}"
+            return f"{name} has no CA"
         trust = state.ca_trust.rows.get(ONLY)
         if (
             trust

@@ -68,7 +68,7 @@ class Primary:
         """
         found: Replication = await self.servers().with_token("").operate(ReadReplication())
         self._misconfigured = found.primary_datacenter and (
-            f'"{self.datacenter}" is not a primary datacenter: its {phrases.PRIMARY_SETTING} is '
+            f'"{self.datacenter}" is not a primary datacenter: its primary_datacenter is '
             f'"{found.primary_datacenter}"'
         )
         self.servers_for_writes()
@@ -86,7 +86,5 @@ class Primary:
             Refused: there is no such token, or no route.
         """
         if self.lacks_token:
-            raise Refused(
-                f"there is {phrases.NO_REPLICATION_TOKEN}", code=ErrorCode.NO_REPLICATION_TOKEN
-            )
+            raise Refused("there is no replication token", code=ErrorCode.NO_REPLICATION_TOKEN)
         return self.servers().with_token(self.token)

@@ -16,7 +16,7 @@ LEAF = "/v1/agent/connect/ca/leaf/web"
 UNKNOWN = AgentRefusal(403, "ACL not found")
 DENIED = AgentRefusal(403, "Permission denied")
 NO_LEADER = AgentRefusal(500, "No cluster leader")
-NO_PRIMARY = AgentRefusal(403, 'Permission denied: ..., and acl.down_policy is "deny"')
+NO_PRIMARY = AgentRefusal(403, "Permission denied", code=ErrorCode.TOKEN_UNRESOLVED)
 
 
 def allows(*decisions):

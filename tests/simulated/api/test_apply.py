@@ -376,22 +376,28 @@ async def test_no_step_allows_what_neither_state_does(cluster, lictor, tmp_path)
 
 
 @simulated(1)
-async def test_an_older_agent_gets_the_checks_that_the_client_can_make(cluster, lictor, tmp_path):
-    async def older(send, _, target):
-        return (404, b"") if target.startswith("/v1/lictor/apply/") else await send()
+async def test_an_agent_of_consul_is_refused(cluster, lictor, tmp_path):
+    async def as_consul(send, _, target):
+        return (404, b"") if target.startswith("/v1/lictor/") else await send()
 
-    async def apply(name, *entries, **keys):
-        folder = write(tmp_path / name, *entries, **keys)
-        code, text = await lictor(cluster, "apply", "-prune", folder, through=older)
-        assert "older release" in text
-        return code, set(stored(cluster))
+    code, _ = await lictor(cluster, "apply", write(tmp_path, HTTP, a=1), through=as_consul)
+    assert (code, set(stored(cluster))) == (1, set())
 
-    assert await apply("one", ROUTER, a=1) == (1, set())
-    assert await apply("one", a=1, big="x" * 600_000) == (1, set())
-    assert await apply("one", HTTP, a=1, m=1) == (0, {"a", "m", "service-defaults/api"})
-    assert (await apply("two", ROUTER, m=1))[0] == 0
-    assert (await apply("one", a=1))[0] == 1  # the router needs the protocol
-    assert "m" in (await apply("one", HTTP, a=1))[1]
+
+@simulated(1)
+async def test_entries_too_large_for_the_dry_run_are_checked_locally(cluster, lictor, tmp_path):
+    async def apply(name, *entries):
+        refusals = [(413, b"")]  # the entries are tried before the keys
+
+        async def too_large(send, _, target):
+            return refusals.pop() if refusals and "/apply/dry-run" in target else await send()
+
+        folder = write(tmp_path / name, *entries)
+        return (await lictor(cluster, "apply", folder, through=too_large)).code
+
+    assert (await apply("one", ROUTER), set(stored(cluster))) == (1, set())
+    assert await apply("one", HTTP) == 0
+    assert await apply("two", ROUTER) == 0
 
 
 @with_acls(1)

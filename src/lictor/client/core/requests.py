@@ -18,7 +18,6 @@ from lictor.client.errors import (
     parsing_response,
 )
 from lictor.client.http.messages import Query
-from lictor.error_classifier import OUTCOME
 from lictor.error_codes import ErrorCode
 from lictor.runtime.decoding import compiled
 
@@ -27,6 +26,8 @@ from .steps import Request, Steps
 
 T = TypeVar("T")
 
+OUTCOME: Final = "x-lictor-outcome"
+"""The header of a write's 500: ``refused``, or ``unknown`` if it may have been applied."""
 INTERRUPTED: Final = (ErrorCode.UNAVAILABLE, ErrorCode.INTERNAL)
 """The codes of a write that may have been applied."""
 NOT_YET: Final = (ErrorCode.DATACENTER_UNREACHABLE, ErrorCode.UNKNOWN_NODE)
