@@ -337,6 +337,9 @@ DIFFERENCES: tuple[Status | Body | Printed | Other, ...] = (
             r'"RootCertTTL": "87600h"(?=\n)'),
     Printed("a node's metadata", "", r", consul-version=[0-9.]+"),
     Printed("a node's metadata in JSON", "", r',\s*"consul-version": "[0-9.]+"'),
+    Printed("the head of the Raft peers", "", r" +Commit Index +Trails Leader By"),
+    Printed("a Raft peer", r"\1",
+            r"(?m)((?:leader|follower) +(?:true|false) +\S+) +[-\d]+ +[-\d].*$"),
 
     Other("response headers", "none of these", ", ".join(NEWER_HEADERS), "they are left out"),
     Other("NAME.virtual.consul of a service in the mesh", "NXDOMAIN", "its virtual address",

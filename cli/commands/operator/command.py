@@ -11,7 +11,7 @@ from lictor.cli.commands.base import Group
 from lictor.cli.console.columns import columns
 from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.cli.console.program_name import is_called_as_consul
+from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, UsageError, error_prefix
 from lictor.process.json_output import to_json
@@ -104,6 +104,7 @@ def list_peers(agent: HTTPClient, format: str) -> None:
     if as_json:
         echo_data(to_json(answer.value()))
         return
+    progress = {} if agent.settings.stale else _replication_progress(agent)
     rows = [
         [
             one.node,
@@ -112,22 +113,21 @@ def list_peers(agent: HTTPClient, format: str) -> None:
             "leader" if one.leader else "follower",
             "true" if one.voter else "false",
             one.protocol_version or "<=1",
+            *progress.get(one.id, ("-", "-")),
         ]
         for one in peers
     ]
     head = ["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]
-    if is_called_as_consul():
-        head += ["Commit Index", "Trails Leader By"]
-        progress = {} if agent.settings.stale else _replication_progress(agent)
-        for row, one in zip(rows, peers, strict=True):
-            row += progress.get(one.id, ("-", "-"))
-    echo_block(columns([head, *rows]))
+    echo_block(columns([[*head, "Commit Index", "Trails Leader By"], *rows]))
 
 
 def _replication_progress(agent: HTTPClient) -> dict[str, tuple[str, str]]:
     """By server ID, its last index and its distance from the leader, who alone knows them."""
     with error_prefix("Error reading the servers' indexes"):
-        state = agent.get("/v1/operator/autopilot/state").decode(StateReport)
+        try:
+            state = agent.get("/v1/operator/autopilot/state").decode(StateReport)
+        except NotFound:  # Consul before 1.9, from which a cluster may be moving
+            return {}
     newest = max((each.last_index for each in state.servers.values()), default=0)
     found = {}
     for id_, server in state.servers.items():
@@ -359,10 +359,9 @@ def count_instances(
         parts.append("\n".join([f"Billable Service Instances Total: {total}", *lines]))
         table = columns([("Services", "Service instances"), (str(services), str(total))])
         parts.append(f"Billable Services\n{table}")
-        if is_called_as_consul():
-            nodes = [(name, str(found[name].nodes)) for name in sorted(found)]
-            nodes.append(("Total", str(sum(each.nodes for each in found.values()))))
-            parts.append("Nodes\n" + columns([("Datacenter", "Count"), *nodes]))
+        nodes = [(name, str(found[name].nodes)) for name in sorted(found)]
+        nodes.append(("Total", str(sum(each.nodes for each in found.values()))))
+        parts.append("Nodes\n" + columns([("Datacenter", "Count"), *nodes]))
     if not billable:
         kinds: Counter[str] = Counter()
         for each in found.values():

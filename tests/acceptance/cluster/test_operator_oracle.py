@@ -13,7 +13,7 @@ from support.cli_output import verdict
 from support.differential import Masks, Step, Story, ask, differences
 from support.polling import wait_for
 from support.processes import Agent
-from support.todays_consul import as_in_1_8
+from support.todays_consul import as_in_1_8, as_printed_by_1_8
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +74,8 @@ def outcome_of(command: list[str], url: str, arguments: list[str]) -> tuple[int,
     line = [*command, "operator", *arguments, f"-http-addr={url}"]
     done = subprocess.run(line, capture_output=True, text=True, timeout=30, check=False)
     masks = Masks(free_indexes=True)
-    lines = [" ".join(masks.text(line).split()) for line in done.stdout.splitlines()]
+    printed = as_printed_by_1_8(done.stdout)
+    lines = [" ".join(masks.text(line).split()) for line in printed.splitlines()]
     return done.returncode, lines, verdict(done.stderr.encode())
 
 

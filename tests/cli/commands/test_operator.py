@@ -41,9 +41,9 @@ AUTOPILOT = {
 def test_list_peers(lictor, agent):
     agent.answers["GET /v1/operator/raft/configuration"] = PEERS
     assert lictor("operator", "raft", "list-peers").stdout == (
-        "Node  ID  Address  State     Voter  RaftProtocol\n"
-        "n1    i1  h:8300   leader    true   3\n"
-        "n2    i2  h:8301   follower  false  <=1\n"
+        "Node  ID  Address  State     Voter  RaftProtocol  Commit Index  Trails Leader By\n"
+        "n1    i1  h:8300   leader    true   3             -             -\n"
+        "n2    i2  h:8301   follower  false  <=1           -             -\n"
     )
     assert json.loads(lictor("operator", "raft", "list-peers", "-format=json").stdout) == PEERS
 
@@ -169,6 +169,7 @@ def test_usage_is_summed_over_datacenters(lictor, agent):
     agent.answers["GET /v1/operator/usage"] = {"Usage": {"dc1": usage, "dc2": usage}}
     command = ("operator", "usage", "instances", "-all-datacenters")
     assert lictor(*command, "-billable").stdout.startswith("Billable Service Instances Total: 6\n")
+    assert ["Total", "2"] in map(str.split, lictor(*command).stdout.splitlines())
     assert lictor(*command, "-connect").stdout == (
         "Connect Services\nType           Service instances\nconnect-proxy  2\nmesh-gateway   0\n"
     )
