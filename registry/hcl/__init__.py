@@ -6,7 +6,6 @@ hexadecimal numbers, and has no expressions. Error messages and positions match 
 
 from .json_parser import parse_json
 from .parser import Blocks, parse, put
-from .printer import formatted
 from .scanner import MalformedHCL
 
-__all__ = ["Blocks", "MalformedHCL", "formatted", "parse", "parse_json", "put"]
+__all__ = ["Blocks", "MalformedHCL", "parse", "parse_json", "put"]

@@ -150,13 +150,6 @@ class Scanner:
             pass
         return token
 
-    def everything(self) -> list[Token]:
-        """All tokens from here on, comments included, and an ``EOF``."""
-        found = [self._advance()]
-        while found[-1].kind != "EOF":
-            found.append(self._advance())
-        return found
-
     def _advance(self) -> Token:
         self._budget.spend()
         if (plain := _PLAIN.match(self._text, self._at)) is None:

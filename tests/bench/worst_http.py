@@ -573,18 +573,6 @@ def other_rules(trial: Trial, size: int) -> None:
     use_policy(trial, json.dumps({unique(): [1] * (size // 2)}))
 
 
-@case("legacy rules", limits.LEGACY_RULE_TOKENS.maximum - 100, "POST /v1/acl/rules/translate")
-def legacy_rules(trial: Trial, size: int) -> None:
-    for rules in (
-        "".join(f'key "{unique()}" {{ policy = "read" }}\n' for _ in range(size // 7)),
-        "a {\n" + "b" * 200 + "=1\n" + "a=1\n" * (size // 10) + "}",
-    ):
-        ask(trial, "POST /v1/acl/rules/translate", rules.encode())
-        secret = ask(trial, "PUT /v1/acl/create", {"Rules": rules}).get("ID", UUID)
-        ask(trial, "GET /v1/catalog/services", token=secret)
-        ask(trial, f"PUT /v1/acl/destroy/{secret}")
-
-
 @case("token and role: links and identities", limits.LINKS.maximum)
 def identities(trial: Trial, size: int) -> None:
     name = unique()

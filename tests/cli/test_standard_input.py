@@ -26,7 +26,6 @@ TEXT = {
     "acl bootstrap": ("-", f"{ID}\n"),
     "acl policy create": ("-name=p -rules=-", RULES),
     "acl policy update": (f"-id={ID} -rules=-", RULES),
-    "acl translate-rules": ("-", RULES),
     "apply": ("-", ENTRY),
     "audit verify": ("-", '{"End":{"First":0,"Last":0,"Hash":""}}\n'),
     "config write": ("-", ENTRY),

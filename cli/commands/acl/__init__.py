@@ -5,7 +5,7 @@ API responses stay plain dicts, so an update sends back fields that this version
 
 from __future__ import annotations
 
-from . import auth_methods, binding_rules, explain, policies, roles, rules, setup, templated, tokens
+from . import auth_methods, binding_rules, explain, policies, roles, setup, templated, tokens
 from .group import acl
 
 __all__ = [
@@ -15,7 +15,6 @@ __all__ = [
     "explain",
     "policies",
     "roles",
-    "rules",
     "setup",
     "templated",
     "tokens",

@@ -45,22 +45,6 @@ def test_acl_commands_without_acls_match_consul(play):
     """)
 
 
-def test_acl_translate_rules(play, tmp_path):
-    (tmp_path / "r.hcl").write_text(
-        '# all\nkey "" { policy = "read" } # or so\noperator = "read"\n'
-    )
-    play("""
-        acl translate-rules
-        acl translate-rules a b
-        acl translate-rules @r.hcl
-        acl translate-rules @/nope
-        acl translate-rules -http-addr=127.0.0.1:1 'service "web" { policy = "write" }'
-        acl translate-rules 'key "a" { policy }'
-        acl translate-rules -token-accessor -token-secret x
-        acl translate-rules -token-accessor x
-    """)
-
-
 def test_acl_policies(play_guarded, tmp_path):
     (tmp_path / "r.hcl").write_text('key_prefix "" { policy = "read" }\n')
     play_guarded(f"""

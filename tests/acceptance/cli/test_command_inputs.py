@@ -71,7 +71,6 @@ COMMANDS = f"""
     acl templated-policy read -name=builtin/service
     acl templated-policy preview -name=builtin/service -var=name:web
     acl explain read key k
-    acl translate-rules @rules.hcl
     acl set-agent-token agent {TOKEN}
     acl auth-method create -name=m -type=jwt -display-name=d -config=@method.json
     acl auth-method read -name=m
@@ -540,8 +539,7 @@ def test_bad_flags_and_arguments(recorded, check, line):
             if not (flag in waits and value.endswith("h"))
         ]
         for each in lines:
-            if name != ("acl", "translate-rules"):  # prints its input, as data
-                check(each, replay(exchanges), [word[:60] for word in each])
+            check(each, replay(exchanges), [word[:60] for word in each])
 
 
 FILE = re.compile(r"[\w-]+\.(json|hcl|txt|pem|snap)$")

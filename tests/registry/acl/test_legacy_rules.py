@@ -1,35 +1,48 @@
-"""Translation of legacy ACL rules, compared with the output of Consul 1.8.7."""
+"""Legacy ACL rules grant what the same rules with prefixes grant."""
 
 import pytest
 
 from lictor.registry.acl.legacy_rules import translated
+from lictor.registry.acl.policy import MAX_RULES_LENGTH, NAMED_RESOURCES, parse_rules
 from lictor.registry.errors import Refused
+
+READ = '{ policy = "read" }'
+DENY = '{ policy = "deny" }'
 
 
 @pytest.mark.parametrize(
-    ("old", "new"),
+    ("legacy", "current"),
     [
+        *((f'{kind} "a" {READ}', f'{kind}_prefix "a" {READ}') for kind in NAMED_RESOURCES),
         ("", ""),
-        ("# only", "# only\n"),
+        ("# only", ""),
         ("acl =", ""),
-        ('"key" "a" {"policy" = "read"}', 'key_prefix "a" {\n  policy = "read"\n}'),
+        ('acl = # why\n"read"\nkeyring = "write"', 'acl = "read" keyring = "write"'),
+        ('"key" "a" {"policy" = "read"}', f'key_prefix "a" {READ}'),
+        (f'key {{ "key" {READ} }}', f'key_prefix "key" {READ}'),
+        (f'key "é\\"${{x}}" {READ}', f'key_prefix "é\\"${{x}}" {READ}'),
+        (f'Key "a" {READ}', f'key "a" {READ}'),
+        (f'key "a" {DENY} key "a" {READ}', f'key_prefix "a" {DENY} key_prefix "a" {READ}'),
+        (f'key_prefix "a" {DENY} key "" {READ}', f'key_prefix "a" {DENY} key_prefix "" {READ}'),
         (
-            '{"key": {"a": {"policy": "read"}, "b": {}}, "operator": "read"}',
-            'key_prefix "a" {\n  policy = "read"\n}\n\nkey_prefix "b" {}\n\n"operator" = "read"',
+            'service "a" { policy = "read", intentions = "deny" }',
+            'service_prefix "a" { policy = "read", intentions = "deny" }',
         ),
         (
-            '{"key": {"x": {"policy": "deny"}}, "key": {"y": {"policy": "read"}}}',
-            'key_prefix "x" {\n  policy = "deny"\n}\n\nkey_prefix "y" {\n  policy = "read"\n}',
+            '{"key": {"x": {"policy": "deny"}}, "key": [{"y": [{"policy": "read"}]}]}',
+            f'key_prefix "x" {DENY} key_prefix "y" {READ}',
         ),
-        ('{"key": "read", "a": [1 2,]}', 'key_prefix = "read"\n\n"a" = [1, 2]'),
+        ('{"key": null, "node": {"a": null}, "operator": "read"}', 'operator = "read"'),
     ],
 )
-def test_rules_are_translated(old, new):
-    assert translated(old) == new
+def test_legacy_rules_match_by_prefix(legacy, current):
+    assert parse_rules(translated(legacy)) == parse_rules(current)
 
 
-def test_a_comment_before_a_value_is_kept():
-    assert translated('acl = # why\n"read"') == '# why\nacl = "read"'
+def test_rules_that_fit_the_limit_in_the_current_syntax_still_fit():
+    count = MAX_RULES_LENGTH // len('key_prefix "000000" {policy="read"}')
+    legacy = "".join(f'key "{number:06}" {{policy="read"}}' for number in range(count))
+    assert len(translated(legacy)) <= MAX_RULES_LENGTH
 
 
 def test_malformed_rules_are_refused():
