@@ -20,6 +20,7 @@ from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate, Session
 from lictor.registry.model.responses import IssuedLeaf
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.snapshots.losses import LeftOut
@@ -209,7 +210,7 @@ class Backend(LocalReader, Registry, Datacenters, Operator, LeafSigner, Coordina
         """
 
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, allow_other_cluster: bool = False
+        self, pieces: AsyncIterator[bytes], origin: Origin, *, consent: Consent = NO_CONSENT
     ) -> LeftOut:
         """Restore the archive in ``pieces`` on all servers; return the Consul data left out.
 

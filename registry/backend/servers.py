@@ -11,6 +11,7 @@ from typing_extensions import override
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.rpc.protocol import AuthenticatedCall
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import ArchiveReader
@@ -43,7 +44,7 @@ class Servers(Backend, Protocol):
         origin: Origin,
         *,
         secret: str | None = None,
-        allow_other_cluster: bool = False,
+        consent: Consent = NO_CONSENT,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
 

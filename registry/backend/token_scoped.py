@@ -14,6 +14,7 @@ from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.questions.wrappers import WithToken
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area, AuthenticatableCall, AuthenticatedCall, SignLeaf
 from lictor.registry.snapshots.losses import LeftOut
@@ -107,11 +108,11 @@ class TokenScopedBackend(WriteAPI):
         return await self._servers.open_snapshot(stale=stale, secret=self._secret())
 
     async def restore_snapshot(
-        self, pieces: AsyncIterator[bytes], origin: Origin, *, allow_other_cluster: bool = False
+        self, pieces: AsyncIterator[bytes], origin: Origin, *, consent: Consent = NO_CONSENT
     ) -> LeftOut:
         """Restore a snapshot archive."""
         return await self._servers.restore_snapshot(
-            pieces, origin, secret=self._secret(), allow_other_cluster=allow_other_cluster
+            pieces, origin, secret=self._secret(), consent=consent
         )
 
     # -- status ------------------------------------------------------------------------------------

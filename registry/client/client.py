@@ -41,6 +41,7 @@ from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.model.questions.history import PlanRollback, ReadChanges
 from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.model.questions.wrappers import At, WithToken, plain_question
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
@@ -500,7 +501,7 @@ class RemoteServers(WriteAPI):
         origin: Origin,
         *,
         secret: str | None = None,
-        allow_other_cluster: bool = False,
+        consent: Consent = NO_CONSENT,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
         return await restore_remote(
@@ -509,7 +510,7 @@ class RemoteServers(WriteAPI):
             pieces,
             origin,
             secret=secret,
-            allow_other_cluster=allow_other_cluster,
+            consent=consent,
         )
 
     async def relay_transfer(self, relayed: RelayTransfer) -> Relayed:

@@ -17,6 +17,7 @@ from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.questions.base import Mode, Question
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.rpc.codec import answer_of, can_ask, reading_call, result_of
@@ -151,7 +152,7 @@ class RelayedServers(WriteAPI):
         origin: Origin,
         *,
         secret: str | None = None,
-        allow_other_cluster: bool = False,
+        consent: Consent = NO_CONSENT,
     ) -> LeftOut:
         """Restore a snapshot in that datacenter."""
         relay = TransferRelay(self._local.send_call, self._datacenter)
@@ -161,7 +162,7 @@ class RelayedServers(WriteAPI):
             pieces,
             origin,
             secret=secret,
-            allow_other_cluster=allow_other_cluster,
+            consent=consent,
         )
 
     # -- status ------------------------------------------------------------------------------------

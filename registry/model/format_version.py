@@ -176,7 +176,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     13: Additions(),
     14: Additions(
         optional_fields={
-            "CompleteRestore": ("requested_by",),
+            "CompleteRestore": ("requested_by", "keeps_deletions"),
         },
     ),
 }

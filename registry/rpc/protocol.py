@@ -18,6 +18,7 @@ from lictor.registry.model.operator.migration import ForwardToConsul
 from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.model.questions.base import Mode
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.queries.evaluate import RESULTS
 
 from .secret_proofs import AdmissionCall
@@ -276,7 +277,7 @@ class FinishRestore(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
     number: int
     origin: Origin
-    allow_other_cluster: bool = False
+    consent: Consent = NO_CONSENT
     """A server before protocol version 16 ignores this, and restores any cluster's snapshot."""
 
 

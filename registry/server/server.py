@@ -38,6 +38,7 @@ from lictor.registry.model.questions.acl import ReadOwnToken
 from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.questions.prepared_queries import FailOverQuery
 from lictor.registry.model.questions.wrappers import WithToken
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import effective_wait, must_block
@@ -416,7 +417,7 @@ class Server(WriteAPI):
         origin: Origin,
         *,
         secret: str | None = None,
-        allow_other_cluster: bool = False,
+        consent: Consent = NO_CONSENT,
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
         if not self.raft.is_leader:
@@ -426,7 +427,7 @@ class Server(WriteAPI):
                 pieces,
                 origin,
                 secret=secret,
-                allow_other_cluster=allow_other_cluster,
+                consent=consent,
             )
         await self._authorize(secret, OpenRestore())
         attributed = await self._authorize(secret, FinishRestore(0, origin))
@@ -435,9 +436,7 @@ class Server(WriteAPI):
         try:
             async for chunk in pieces:
                 await upload.feed(chunk)
-            return await self.snapshots.restore(
-                upload, origin, allow_other_cluster=allow_other_cluster
-            )
+            return await self.snapshots.restore(upload, origin, consent=consent)
         except NotLeader as error:
             raise NoLeader(phrases.NO_LEADER) from error
         finally:

@@ -21,6 +21,12 @@ LeftOut: TypeAlias = dict[str, int]
 FORMER_HOSTS: Final = "of its hosts (they stay refused; for the remedy see docs/guides/hosts.md)"
 """The kind for a snapshot's hosts that a managed cluster does not have."""
 
+REVIVE_TOKENS: Final = "revive-tokens"
+"""The flag and query parameter that bring back the tokens that were deleted since the snapshot."""
+
+DELETED_TOKENS: Final = f"of its tokens (they stay deleted; see -{REVIVE_TOKENS})"
+"""The kind for a snapshot's tokens that the cluster has deleted."""
+
 ACCEPT_LOSS: Final = "accept-loss"
 """The flag and query parameter that allow a restore whose losses could widen access."""
 
@@ -66,7 +72,9 @@ class Report(msgspec.Struct, frozen=True, rename="pascal"):
     mismatch: str = ""
     """Why it is refused as the snapshot of another datacenter or another cluster."""
     revived_tokens: tuple[RevivedToken, ...] = ()
-    """In a dry run, the tokens that do not exist now and would be valid again."""
+    """In a dry run, the snapshot's tokens that do not exist now. Those that this cluster has
+    deleted come back only with ``?revive-tokens``.
+    """
     differences: tuple[Loss, ...] = ()
     """What is imported from a Consul snapshot, but behaves differently here."""
     interruptions: tuple[Loss, ...] = ()

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from lictor import phrases
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.rpc.codec import KINDS, result_of
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
@@ -118,7 +119,7 @@ async def restore_remote(
     origin: Origin,
     *,
     secret: str | None = None,
-    allow_other_cluster: bool = False,
+    consent: Consent = NO_CONSENT,
 ) -> LeftOut:
     """Upload the archive in ``chunks`` to the leader and restore it; return what was skipped."""
     address, returned = await somewhere(_with_token(OpenRestore(), secret))
@@ -128,7 +129,7 @@ async def restore_remote(
         async for chunk in chunks:
             for start in range(0, len(chunk) or 1, CHUNK_BYTES):  # an empty one is a keep-alive
                 await server.call(WriteChunk(number, chunk[start : start + CHUNK_BYTES]))
-        finish = FinishRestore(number, origin, allow_other_cluster)
+        finish = FinishRestore(number, origin, consent)
         left_out: LeftOut = await server.call(finish, LeftOut)
     except BaseException:
         with suppress(OSError, RegistryError):

@@ -27,6 +27,7 @@ from lictor.registry.model.commands.cluster import (
     StageRestore,
 )
 from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.restore_consent import NO_CONSENT, Consent
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     FinishRestore,
@@ -47,6 +48,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .archive import Meta, Peer
 from .former_ids import FormerIDs, former_ids, merged
 from .losses import (
+    DELETED_TOKENS,
     FORMER_HOSTS,
     ForeignSnapshot,
     LeftOut,
@@ -200,7 +202,7 @@ class Snapshots:
         return other_cluster(meta.cluster_id, cluster.id, found) if found else ""
 
     async def restore(
-        self, upload: Upload, origin: Origin, *, allow_other_cluster: bool = False
+        self, upload: Upload, origin: Origin, *, consent: Consent = NO_CONSENT
     ) -> LeftOut:
         """Validate the upload and replace every server's state with it; return what was skipped.
 
@@ -220,10 +222,12 @@ class Snapshots:
             report = report_of(upload.losses, upload.differences, accept_loss=False)
             if report.refused:
                 raise LossNotAccepted(report.findings, advice="Restore it through the HTTP API.")
-            if not allow_other_cluster and (reason := await self.refusal(meta)):
+            if not consent.other_cluster and (reason := await self.refusal(meta)):
                 raise ForeignSnapshot(reason)
-            former = self._former_ids_after(upload, is_copy=allow_other_cluster)
-            await self._replicate(upload, origin, former)
+            former = self._former_ids_after(upload, is_copy=consent.other_cluster)
+            is_own = bool(meta.cluster_id) and is_same_cluster(meta, self.cluster().identity)
+            keeps_deletions = is_own and not consent.revived_tokens
+            await self._replicate(upload, origin, former, keeps_deletions=keeps_deletions)
         finally:
             self.is_restoring = False
         log_losses(report.losses)
@@ -231,7 +235,19 @@ class Snapshots:
         left_out = counted(report.losses)
         if missing := len(upload.hosts - self._machine.state.hosts.rows.keys()):
             left_out[FORMER_HOSTS] = missing
+        if deleted := self._count_deleted_tokens(upload):
+            left_out[DELETED_TOKENS] = deleted
         return left_out
+
+    def _count_deleted_tokens(self, upload: Upload) -> int:
+        """The snapshot's unexpired tokens that the restore has left out, except those of hosts."""
+        state = self._machine.state
+        return sum(
+            token.accessor_id not in state.tokens.rows
+            and token.accessor_id not in upload.host_accessors
+            and not 0 < token.expires_at <= state.time
+            for token in upload.tokens
+        )
 
     async def restore_state(self, state: State, origin: Origin) -> None:
         """:meth:`restore` of a ``state`` that this server has built."""
@@ -263,7 +279,9 @@ class Snapshots:
         inherited = merged(former_ids(upload.seeds), meta.former_cluster_ids)
         return merged(cluster.former_ids, inherited, {meta.cluster_id: now_ms})
 
-    async def _replicate(self, upload: Upload, origin: Origin, former: FormerIDs) -> None:
+    async def _replicate(
+        self, upload: Upload, origin: Origin, former: FormerIDs, *, keeps_deletions: bool
+    ) -> None:
         if 0 < (held := held_format(self._machine.state)) < upload.format_version:
             raise blocked_by_hold("this snapshot", needs=upload.format_version, held=held)
         needed = max(upload.format_version, self._machine.state.seeds.since if former else 1)
@@ -291,7 +309,11 @@ class Snapshots:
             while under_way:
                 await under_way.popleft()
             complete = CompleteRestore(
-                id_, count, recovers_hosts=True, requested_by=origin.accessor
+                id_,
+                count,
+                recovers_hosts=True,
+                requested_by=origin.accessor,
+                keeps_deletions=keeps_deletions,
             )
             await self._propose(complete, origin)
         except BaseException:  # also if the caller has disconnected
@@ -344,9 +366,7 @@ class Snapshots:
         if isinstance(call, FinishRestore) and isinstance(found, Upload):
             del self._open[call.number]  # a restore may take long without being idle
             try:
-                return await self.restore(
-                    found, call.origin, allow_other_cluster=call.allow_other_cluster
-                )
+                return await self.restore(found, call.origin, consent=call.consent)
             finally:
                 await found.close()
         raise NotFound("the snapshot transfer is no longer open")

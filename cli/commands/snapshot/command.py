@@ -210,6 +210,7 @@ def _download(agent: HTTPClient, file: BinaryIO) -> None:
 @flag("-accept-loss", BOOL, "Import a Consul snapshot even if its losses could widen access.")
 @flag("-allow-other-cluster", BOOL, "Replace this cluster's own data with another cluster's.")
 @flag("-allow-other-datacenter", BOOL, "Restore a snapshot that another datacenter saved.")
+@flag("-revive-tokens", BOOL, "Bring back the tokens that were deleted since the snapshot.")
 def restore(
     agent: HTTPClient,
     args: tuple[str, ...],
@@ -217,13 +218,15 @@ def restore(
     accept_loss: bool,
     allow_other_cluster: bool,
     allow_other_datacenter: bool,
+    revive_tokens: bool,
 ) -> None:
     """Replaces the cluster state with a snapshot. Writes made since it was saved are lost.
 
     $ lictor snapshot restore backup.snap
 
     It refuses another cluster's snapshot if this cluster has data that users
-    wrote. A rebuilt cluster has none.
+    wrote. A rebuilt cluster has none. Tokens that this cluster has deleted since
+    the snapshot stay deleted.
 
     For a snapshot of Consul's, it lists the records that cannot be imported
     whole. If that could widen access, it changes nothing and exits with 1.
@@ -243,6 +246,7 @@ def restore(
         losses.ACCEPT_LOSS: accept_loss,
         losses.OTHER_CLUSTER: allow_other_cluster,
         losses.OTHER_DATACENTER: allow_other_datacenter,
+        losses.REVIVE_TOKENS: revive_tokens,
     }
     query = {name: "true" for name, is_given in consents.items() if is_given}
     report = losses.Report()
@@ -257,9 +261,12 @@ def restore(
         if dry_run:
             title = "A restore interrupts Consul's hosts, which `lictor migrate` avoids:"
             _echo_section(title, report.interruptions)
-            _echo_revived(report.revived_tokens)
             if report.revived_tokens:
-                echo("Among them, a management token that this cluster has deleted stays deleted.")
+                _echo_tokens(
+                    "The snapshot has tokens that do not exist now:", report.revived_tokens
+                )
+                kind = "management tokens" if revive_tokens else "tokens"
+                echo(f"They become valid, except the {kind} that this cluster has deleted.")
                 echo("Tokens that are newer than the snapshot stop working. Yours may be one.")
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return
@@ -267,16 +274,19 @@ def restore(
         answer = _upload(agent, "/v1/snapshot", content, query, label="Restoring")
     echo("Restored snapshot")
     if answer.left_out and not report.losses:
-        echo(f"Skipped unsupported data: {answer.left_out}", err=True)
+        echo(f"Left out of the snapshot: {answer.left_out}", err=True)
     tokens = _tokens(agent)
     if tokens is not None and former_tokens is not None:
         present = {token.accessor_id for token in former_tokens}
-        _echo_revived([token for token in tokens if token.accessor_id not in present])
+        _echo_tokens(
+            "Warning: the restore made these tokens valid. Delete again those that were revoked:",
+            [token for token in tokens if token.accessor_id not in present],
+        )
     elif is_consul_archive(content):
         echo("Use Consul's tokens from now on: those in the snapshot are valid here.", err=True)
     else:
         echo(
-            "Warning: the snapshot's tokens are valid again, also those replaced or deleted since.",
+            "Warning: the snapshot's tokens have replaced the cluster's.",
             "They could not be listed. Your own token no longer works unless it is among them.",
             "If you have none of them, see docs/guides/acl.md#resetting-the-bootstrap.",
             err=True,
@@ -315,10 +325,10 @@ def _upload(
         return agent.request("PUT", path, query, body=body, timeout=TRANSFER_TIMEOUT)
 
 
-def _echo_revived(tokens: Sequence[RevivedToken]) -> None:
+def _echo_tokens(title: str, tokens: Sequence[RevivedToken]) -> None:
     if tokens:
         echo(
-            "Warning: a restore makes these tokens valid. Delete again those that were revoked:",
+            title,
             *(f"  {token.accessor_id}  {token.description!r}" for token in tokens),
             err=True,
         )

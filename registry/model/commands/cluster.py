@@ -60,6 +60,8 @@ class CompleteRestore(Command, frozen=True, tag="restore-complete"):
     requested_by: str = ""
     """The accessor ID of the caller's token. With it, deleted management tokens stay deleted, and
     the ACL bootstrap stays closed."""
+    keeps_deletions: bool = False
+    """Whether the other deleted tokens stay deleted too. It needs the cluster's own snapshot."""
 
 
 class AbandonRestore(Command, frozen=True, tag="restore-abandon"):

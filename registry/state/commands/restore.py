@@ -17,7 +17,7 @@ from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
 
-from .acl.restore import keep_management
+from .acl.restore import keep_revocations
 from .hosts.rebuild import recover_hosts
 from .hosts.restore import keep_membership
 from .mesh.wildcards import keep_narrow_wildcards
@@ -68,7 +68,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     keep_promotion(tx.state, restored)
     keep_narrow_wildcards(tx.state, restored)
     if command.requested_by:
-        keep_management(tx.state, restored, requested_by=command.requested_by)
+        keep_revocations(tx.state, restored, command)
     if command.recovers_hosts:
         recover_hosts(tx, restored)
     else:

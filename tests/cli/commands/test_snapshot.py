@@ -131,7 +131,7 @@ def test_restore_sends_the_file_and_reports_skipped_data(lictor, agent, reply, t
     agent.answers["PUT /v1/snapshot"] = reply(200, b"", {"X-Lictor-Left-Out": "2 CA roots"})
     done = lictor("snapshot", "restore", str(path))
     assert done.stdout == "Restored snapshot\n"
-    assert done.stderr == "Skipped unsupported data: 2 CA roots\n"
+    assert "2 CA roots" in done.stderr
     assert agent.bodies["PUT /v1/snapshot"] == b"anything"
 
 

@@ -8,6 +8,7 @@ import pytest
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
+from lictor.registry.http.api.operator.snapshot import LEFT_OUT
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.commands import seeds
 
@@ -173,6 +174,37 @@ async def test_a_restore_revives_no_deleted_management_token(cluster, leaked):
         await restart(cluster)
         valid = {it for it in (ROOT, SECOND, THIRD, planted) if await is_valid(cluster, it)}
         assert valid == {ROOT, SECOND, THIRD} - {leaked}
+
+
+@pytest.mark.parametrize("at", ["s0", "c"])
+@simulated(1, **MANAGED)
+async def test_a_restore_revives_a_deleted_token_only_on_request(cluster, at):
+    await cluster.start_client(**{"acl.tokens.initial_management": None})
+    await cluster.until_ready("c")
+    kept, leaked = await cluster.create_token(""), await cluster.create_token("")
+    archive = await cluster.snapshot("s0", token=ROOT)
+    await cluster.revoke_token(leaked)
+    for query, is_revived in (("", False), ("", False), ("?revive-tokens", True)):
+        response = await cluster.response(at, "PUT", f"/v1/snapshot{query}", archive, token=ROOT)
+        assert (response.status, LEFT_OUT.lower() in response.headers) == (200, not is_revived)
+        await restart(cluster)
+        assert [await is_valid(cluster, each) for each in (kept, leaked)] == [True, is_revived]
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+@simulated(1, **MANAGED)
+async def test_a_restore_brings_back_the_tokens_that_an_earlier_restore_lacked(cluster, is_rebuilt):
+    earlier = await cluster.snapshot("s0", token=ROOT)
+    await asyncio.sleep(1)
+    secret = await cluster.create_token("")
+    later = await cluster.snapshot("s0", token=ROOT)
+    if is_rebuilt:
+        cluster.wipe("s0")
+        await cluster.start("s0")
+        await asyncio.sleep(3)
+    for archive in (earlier, later):
+        await restore(cluster, archive)
+        assert await is_valid(cluster, secret) is (archive is later)
 
 
 @simulated(1, **MANAGED)

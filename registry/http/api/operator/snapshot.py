@@ -21,11 +21,13 @@ from lictor.registry.model.operator.cluster import CheckRestore
 from lictor.registry.model.questions.acl import ListTokens
 from lictor.registry.model.questions.cluster import ReadAgentCA
 from lictor.registry.model.questions.mesh import ReadCARoots
+from lictor.registry.model.restore_consent import Consent
 from lictor.registry.snapshots.archive import Meta
 from lictor.registry.snapshots.losses import (
     ACCEPT_LOSS,
     OTHER_CLUSTER,
     OTHER_DATACENTER,
+    REVIVE_TOKENS,
     ForeignSnapshot,
     LossNotAccepted,
     Report,
@@ -46,6 +48,7 @@ route = RouteTable(
         ACCEPT_LOSS: ("boolean", "Import a Consul snapshot even if losses could widen access."),
         OTHER_CLUSTER: ("boolean", "Replace this cluster's own data with another cluster's."),
         OTHER_DATACENTER: ("boolean", "Restore a snapshot that another datacenter saved."),
+        REVIVE_TOKENS: ("boolean", "Bring back the tokens that were deleted since the snapshot."),
     },
     namespaced=False,
     forward="all",
@@ -69,7 +72,7 @@ async def save(request: Request) -> Stream[Annotated[bytes, ARCHIVE]]:
     acl="acl:write",
     streams_body=True,
     audit=AUDIT_DENIED,
-    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER),
+    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER, REVIVE_TOKENS),
     body=bytes,
 )
 async def restore(request: Request) -> Reply[Report | Empty]:
@@ -90,7 +93,7 @@ async def restore(request: Request) -> Reply[Report | Empty]:
     streams_body=True,
     since="lictor",
     audit=NOT_AUDITED,
-    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER),
+    query=(ACCEPT_LOSS, OTHER_CLUSTER, OTHER_DATACENTER, REVIVE_TOKENS),
     body=bytes,
 )
 async def dry_run(request: Request) -> Reply[Report]:
@@ -110,21 +113,19 @@ def _is_set(request: Request, name: str) -> bool:
 async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str, str]]:
     check_datacenter(request.query, request.config.datacenter)
     data_dir = request.config.data_dir
-    allow_other_cluster = _is_set(request, OTHER_CLUSTER)
+    consent = Consent(_is_set(request, OTHER_CLUSTER), _is_set(request, REVIVE_TOKENS))
     operation = Restore(
         request.context.runtime,
         directory=Path(data_dir) if data_dir else None,
         accept_loss=_is_set(request, ACCEPT_LOSS),
         datacenter=None if _is_set(request, OTHER_DATACENTER) else request.config.datacenter,
         dry_run=dry_run,
-        ask_leader=None if allow_other_cluster else partial(_leader_refusal, request),
+        ask_leader=None if consent.other_cluster else partial(_leader_refusal, request),
     )
     assert request.chunks is not None
     left_out = await operation.run(
         request.chunks,
-        lambda chunks: request.server.restore_snapshot(
-            chunks, request.origin, allow_other_cluster=allow_other_cluster
-        ),
+        lambda chunks: request.server.restore_snapshot(chunks, request.origin, consent=consent),
     )
     report = operation.report
     for setting in operation.required_settings:
