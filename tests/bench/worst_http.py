@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from bench.stalls import TOKEN, Case, Trial
 from lictor.raft.config import RaftConfig
+from lictor.registry.http.api.agent.bodies import MAX_AGENT_BODY
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.limits import input_limits as limits
@@ -186,8 +187,6 @@ WITHOUT_BODY = (
     "GET /v1/operator/keyring",
     "POST /v1/acl/logout",
     "POST /v1/operator/raft/transfer-leader",
-    "PUT /v1/acl/clone/{id}",
-    "PUT /v1/acl/destroy/{id}",
     "PUT /v1/agent/check/deregister/{check}",
     "PUT /v1/agent/check/fail/{check}",
     "PUT /v1/agent/check/pass/{check}",
@@ -291,7 +290,6 @@ JSON_FIELDS = {
     "PUT /v1/acl/binding-rule": "Selector",
     "PUT /v1/acl/binding-rule/{id}": "Selector",
     "PUT /v1/acl/bootstrap": "BootstrapSecret",
-    "PUT /v1/acl/create": "Type",
     "PUT /v1/acl/policy": "Rules",
     "PUT /v1/acl/policy/{id}": "Rules",
     "PUT /v1/acl/role": "Description",
@@ -299,7 +297,6 @@ JSON_FIELDS = {
     "PUT /v1/acl/token": "SecretID",
     "PUT /v1/acl/token/{accessor}": "SecretID",
     "PUT /v1/acl/token/{accessor}/clone": "Description",
-    "PUT /v1/acl/update": "Rules",
     "PUT /v1/agent/check/register": "Status",
     "PUT /v1/agent/check/update/{check}": "Status",
     "PUT /v1/agent/service/register": "Kind",
@@ -327,13 +324,20 @@ JSON_FIELDS = {
 }
 """Routes that take JSON, each with a field of its body; after ``[`` if the body is a list."""
 
+SMALL_BODIES = {
+    "/v1/agent/check/register": MAX_AGENT_BODY,
+    "/v1/agent/connect/authorize": MAX_AGENT_BODY,
+    "/v1/agent/service/register": MAX_AGENT_BODY,
+    "/v1/query": limits.PREPARED_QUERY.maximum,
+    "/v1/txn": limits.TXN_BODY.maximum,
+}
+"""The paths whose bodies have a lower limit, in bytes."""
+
 
 def slowest_json(route: Route, field: str, trial: Trial, size: int) -> None:
     """``size`` is in thousandths of the limits."""
-    limit = {"/v1/txn": limits.TXN_BODY, "/v1/query": limits.PREPARED_QUERY}.get(
-        route.path.removesuffix("/{query}"), limits.BODY
-    )
-    capacity = (limit.maximum - 100) * size // 1000
+    limit_bytes = SMALL_BODIES.get(route.path.removesuffix("/{query}"), limits.BODY.maximum)
+    capacity = (limit_bytes - 100) * size // 1000
     values = min(VALUES * size // 1000, capacity // 3)
     name = json.dumps(field.removeprefix("[")).encode()
     repeats = min(values, capacity // (len(name) + 4))
@@ -492,9 +496,9 @@ def agent_upstreams(trial: Trial, size: int) -> None:
     at_agent(trial, {"Kind": "connect-proxy", "Proxy": proxy})
 
 
-@case("agent: opaque proxy configuration", VALUES)
+@case("agent: opaque proxy configuration", MAX_AGENT_BODY - 1000)
 def agent_config(trial: Trial, size: int) -> None:
-    proxy = {"DestinationServiceName": "a", "Config": {"a": [{"a": 1.5}] * (size // 3)}}
+    proxy = {"DestinationServiceName": "a", "Config": {"a": [{"a": 1.5}] * (size // 12)}}
     at_agent(trial, {"Kind": "connect-proxy", "Proxy": proxy})
 
 
