@@ -9,7 +9,8 @@ every acknowledged write, all must have the same state, and the cluster must hav
 A server is then replaced by one without a token, which the operator admits.
 
 A second cluster holds its format, is upgraded, and goes back. A third is upgraded without a gossip
-key. A server and a client agent of release 0.5.0 join a fourth, and must be refused without harm.
+key, from the release's default ``api_compatibility``. A server and a client agent of release 0.5.0
+join a fourth, and must be refused without harm.
 
     PYTHONPATH=tests python -m soak.upgrade
 """
@@ -53,6 +54,7 @@ MAX_WRITES = 200_000
 SNAPSHOT_THRESHOLD = 256
 MANAGEMENT = str(uuid.uuid4())
 SETTINGS = {
+    "api_compatibility": "1.22",  # so that the answers of both releases can be compared
     "encrypt": base64.b64encode(os.urandom(32)).decode(),
     "acl": {
         "enabled": True,
@@ -189,9 +191,19 @@ class UpgradingCluster(ProcessCluster):
     """Three servers and some client agents, each on the release or on the working tree."""
 
     def __init__(
-        self, directory: Path, release: list[str], *, clients: int = 2, has_gossip_key: bool = True
+        self,
+        directory: Path,
+        release: list[str],
+        *,
+        clients: int = 2,
+        has_gossip_key: bool = True,
+        answers_as_1_8: bool = False,
     ) -> None:
+        """With ``answers_as_1_8``, the release has its default ``api_compatibility``."""
         self._settings = SETTINGS if has_gossip_key else SETTINGS | {"encrypt": ""}
+        self._answers_as_1_8 = answers_as_1_8
+        if answers_as_1_8:
+            self._settings = {k: v for k, v in self._settings.items() if k != "api_compatibility"}
         settings = directory / "settings.json"
         settings.write_text(json.dumps(self._settings))
         super().__init__(
@@ -288,8 +300,13 @@ class UpgradingCluster(ProcessCluster):
 
     def assert_same_state(self, paths: list[str]) -> None:
         def is_same(path: str) -> bool:
-            first, *others = (read(server, f"{path}&stale") for server in self.servers)
-            return bool(first) and all(other == first for other in others)
+            by_form = {}
+            for server in self.servers:
+                found = read(server, f"{path}&stale")
+                form = self._answers_as_1_8 and self.is_released(server)
+                if not found or by_form.setdefault(form, found) != found:
+                    return False
+            return True
 
         for path in paths:
             wait_for(f"the same {path} on every server", partial(is_same, path), seconds=SECONDS)
@@ -408,7 +425,7 @@ def upgrade(directory: Path, release: list[str]) -> None:
     with UpgradingCluster(held, release, clients=1) as cluster:
         go_back(cluster)
     (keyless := directory / "keyless").mkdir()
-    with UpgradingCluster(keyless, release, has_gossip_key=False) as cluster:
+    with UpgradingCluster(keyless, release, has_gossip_key=False, answers_as_1_8=True) as cluster:
         roll(cluster)
 
 

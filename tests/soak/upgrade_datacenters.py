@@ -181,7 +181,8 @@ def upgrade(datacenters: list[Datacenter]) -> None:
             if agent is each.client:
                 each.start_sidecars()
             wait_for_probes(datacenters)
-            assert [it.records() for it in datacenters] == before
+            after = [it.records() for it in datacenters]
+            assert after == before, (before, after)
             print(f"upgraded {agent.name} of {each.name}: both run as before")
 
 
