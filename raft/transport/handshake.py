@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from random import Random
 from typing import Final, NamedTuple, Protocol
 
@@ -128,7 +128,7 @@ class Handshake:
     the sender's address for such streams. ``server_key`` gives the secrets of the server key, and
     ``is_exempt`` tells whether a member need not prove it.
 
-    ``is_outdated`` tells whether a member is known to run a release before the last one. The
+    ``outdated`` has the members that are known to run a release before the last one. The
     version does not show that where several releases speak the same one.
     """
 
@@ -146,9 +146,9 @@ class Handshake:
         address: Callable[[], str] = str,
         server_key: Callable[[], Sequence[str]] = lambda: ("",),
         is_exempt: Callable[[int], bool] = lambda _: False,
-        is_outdated: Callable[[int], bool] = lambda _: False,
+        outdated: Container[int] = (),
     ) -> None:
-        self.is_outdated = is_outdated
+        self.outdated = outdated
         self.server_key = server_key
         self.is_exempt = is_exempt
         self._address = address
@@ -251,7 +251,7 @@ class OutboundHandshake:
             return KeyProof(nonce, handshake.key_proofs(OPENS, self.hello, self._key_nonces))
         if isinstance(control, Welcome):
             self._require_gossip_key()
-            if handshake.is_outdated(self.hello.to):
+            if self.hello.to in handshake.outdated:
                 raise Rejected(Reason.VERSION, OUTDATED)
             proofs = control.proofs if isinstance(control, KeyWelcome) and self._key_nonces else ()
             if not handshake.is_exempt(self.hello.to):
@@ -352,7 +352,7 @@ class InboundHandshake:
         """The version to speak; raises Rejected if the peer wants another member or cluster."""
         ours = self._handshake.versions
         theirs = Versions(hello.oldest, hello.newest)
-        if theirs.newest < ours.oldest or self._handshake.is_outdated(hello.sender):
+        if theirs.newest < ours.oldest or hello.sender in self._handshake.outdated:
             raise Rejected(Reason.VERSION, OUTDATED)
         version = ours.common(theirs)
         if version is None:

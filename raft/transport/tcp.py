@@ -354,7 +354,7 @@ class PeerTransport:
 
     def _check_peer(self, peer: int, cluster_id: int) -> None:
         """Reject ``peer`` if it is outdated, or of another cluster (T3)."""
-        if self._handshake.is_outdated(peer):
+        if peer in self._handshake.outdated:
             if (link := self._links.pop(peer, None)) is not None:
                 link.end()
             raise Rejected(Reason.VERSION, OUTDATED)

@@ -65,6 +65,8 @@ class ClusterIdentity:
         self._alive: dict[str, Member] = {}
         self._outdated: dict[str, ServerInfo] = {}
         """The outdated servers in the pool by name, also the failed ones."""
+        self.outdated_ids: set[int] = set()
+        """The Raft ids of those servers. Raft's handshake holds this very set."""
         self._foreign: LRUMap[str, tuple[float, str]] = LRUMap(MAX_FOREIGN)
 
     @property
@@ -147,10 +149,6 @@ class ClusterIdentity:
 
     # -- outdated servers --------------------------------------------------------------------------
 
-    def is_outdated(self, raft_id: int) -> bool:
-        """Whether gossip knows the server with ``raft_id`` as outdated."""
-        return any(each.raft_id == raft_id for each in self._outdated.values())
-
     def outdated_servers(self) -> list[ServerInfo]:
         """The outdated servers that are alive."""
         return [each for name, each in sorted(self._outdated.items()) if name in self._alive]
@@ -176,6 +174,8 @@ class ClusterIdentity:
         member = event.member
         self._note_member(event)
         self._note_release(event)
+        self.outdated_ids.clear()
+        self.outdated_ids.update(each.raft_id for each in self._outdated.values())
         is_gone = member.status is MemberStatus.LEFT or event.change is MemberChange.REAP
         if is_gone and is_server(member) and self.affiliation.servers:
             self._store(self.affiliation.without(member.name))

@@ -56,5 +56,5 @@ def decode_status(value: bytes | None) -> SyncStatus | None:
 
 
 def is_working(status: SyncStatus | None, holder: str) -> bool:
-    """Whether the session ``holder`` of the lock syncs. An older release writes no status."""
+    """Whether the session ``holder`` of the lock syncs. A new holder has no status yet."""
     return bool(holder) and (status is None or status.session != holder or status.has_synced)

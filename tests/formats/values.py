@@ -8,6 +8,8 @@ from enum import Enum
 import msgspec
 
 TAG = "$tag"
+RETIRED_FIELDS = {"for_older_agent", "needs_node_read"}
+"""Fields of questions that the last release decodes, but never sets. None is ever stored."""
 
 
 def describe(value):
@@ -41,7 +43,7 @@ def differences(released, found, path="", *, longer_arrays=False) -> Iterator[st
                 yield from differences(
                     value, found[key], f"{path}.{key}", longer_arrays=longer_arrays
                 )
-            else:
+            elif key not in RETIRED_FIELDS:
                 yield f"{path}.{key} is missing"
     elif isinstance(released, list) and isinstance(found, list):
         if len(found) < len(released) or (len(found) > len(released) and not longer_arrays):

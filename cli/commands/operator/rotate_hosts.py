@@ -22,7 +22,7 @@ STEPS: Final = {
 REASONS: Final = {
     "pending": "running, but not confirmed",
     "down": "down",
-    "older": "of an older release",
+    "older": "of release 0.5.0 or earlier",
     "unmanaged": "without a host record",
     "unreachable": "out of reach",
 }

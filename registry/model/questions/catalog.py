@@ -11,8 +11,6 @@ class NameServices(Question, frozen=True, tag="NameServices"):
     """Service names and the union of their tags. Value: a dict."""
 
     node_meta: Meta = ()
-    needs_node_read: bool = False
-    """Ignored, and always false on the wire."""
 
 
 class ServiceInstances(Question, frozen=True, tag="ServiceInstances"):

@@ -64,8 +64,6 @@ class ReadConfigEntry(Question, frozen=True, tag="ReadConfigEntry"):
 
     kind: str
     name: str
-    for_older_agent: bool = False
-    """Ignored, and always false on the wire."""
     as_stored: bool = False
     """Without a status, and with the field that is only stored."""
 
@@ -74,8 +72,6 @@ class ListConfigEntries(Question, frozen=True, tag="ListConfigEntries"):
     """The config entries of a kind, or of all if it is empty. Value: a list, by name."""
 
     kind: str
-    for_older_agent: bool = False
-    """Ignored, and always false on the wire."""
 
 
 class CompileChain(Question, frozen=True, tag="CompileChain"):

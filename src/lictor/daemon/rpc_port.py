@@ -185,7 +185,7 @@ class RPCPort:
             address=lambda: Listen(config.advertise_lan, 0).text if self.gate.own_tag else "",
             server_key=lambda: (self.server_key() if purpose == RAFT else ServerKey()).secrets,
             is_exempt=lambda member: self.is_exempt(member),
-            is_outdated=lambda member: purpose == RAFT and self.identity.is_outdated(member),
+            outdated=self.identity.outdated_ids if purpose == RAFT else (),
         )
 
 
