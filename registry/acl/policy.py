@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
-from difflib import get_close_matches
 from itertools import chain
 from typing import Any, Final, Literal, TypeAlias
 
@@ -74,6 +73,12 @@ _KINDS: Final = tuple(
 )
 
 _READ_ONLY: Final = ("read", "list")
+_LACKING: Final = frozenset(
+    f"{name}{suffix}"
+    for name in ("namespace", "partition", "identity")
+    for suffix in ("", "_prefix")
+)
+"""The rules of Consul for features that Lictor lacks."""
 
 OPERATOR_PARTS: Final[tuple[Resource, ...]] = ("mesh", "peering")
 """Resources for which the ``operator`` rule holds unless a policy has a rule of their own."""
@@ -211,24 +216,24 @@ def ignored_key(text: str) -> str:
 def ineffective_denies(text: str) -> Iterator[str]:
     """Each deny of valid rules that does not cover what it seems to, in words.
 
-    A ``read`` or ``list`` beside a ``write`` denies writes. An unknown rule that only grants is
-    spared, because it may be for a feature that Lictor lacks.
+    A ``read`` or ``list`` beside a ``write`` denies writes. An unknown rule that can only
+    grant is spared, because it may be for a feature that Lictor lacks.
     """
     rules, lowered = parse_rules(text), text.lower()
-    writable = {rule.resource for rule in rules if rule.access == "write"}
-    levels = ("deny", *(_READ_ONLY if writable else ()))
+    has_write = any(rule.access == "write" for rule in rules)
+    levels = ("deny", *(_READ_ONLY if has_write else ()))
     if not any(word in lowered for word in (*levels, "\\")):  # parsing is slow
         return
     items = _in_lower_case(items_of(text))
     for key, value in _unknown_items(items):
         if _mentions([key.rpartition(".")[2], value], ("deny",)):
             yield f"{_quoted(key)} is unknown, so its deny has no effect; correct or remove it"
-        elif _meant_resource(key) in writable and _mentions(value, _READ_ONLY):
+        elif "." not in key and key not in _LACKING and _mentions(value, levels):
             yield f"{_quoted(key)} is unknown, so it prevents no write; correct or remove it"
     for kind, _, _ in _KINDS:
         for block in items.get(kind, []):
-            if any(_mentions(value, ("deny",)) for value in block.values() if type(value) is str):
-                yield f'a deny of {kind} has no name; write {kind} "NAME" {{ policy = "deny" }}'
+            if any(_mentions(value, levels) for value in block.values() if type(value) is str):
+                yield f'a rule of {kind} has no name; write {kind} "NAME" {{ policy = ... }}'
     for rule in rules:
         # a key such as certs/*.example.com can exist
         is_pattern = rule.name.endswith("*") or "*" in rule.name.split("/")
@@ -247,14 +252,6 @@ def _narrows(rule: Rule, rules: Iterable[Rule]) -> bool:
         and rule.name.startswith(wider.name)
         for wider in rules
     )
-
-
-def _meant_resource(key: str) -> str:
-    """The resource whose write a misspelled ``key`` would narrow; empty if it is like none."""
-    resources = {kind: resource for kind, resource, _ in _KINDS}
-    resources |= dict.fromkeys(OPERATOR_PARTS, "operator")
-    similar = get_close_matches(key, resources, n=1, cutoff=0.8)
-    return resources[similar[0]] if similar else ""
 
 
 def _unknown_items(items: dict[str, Any]) -> Iterator[tuple[str, Any]]:

@@ -176,7 +176,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     13: Additions(),
     14: Additions(
         optional_fields={
-            "CompleteRestore": ("requested_by", "keeps_deletions"),
+            "CompleteRestore": ("requested_by", "keeps_deletions", "has_former_id"),
         },
     ),
 }
@@ -205,6 +205,8 @@ class Since:
     """A service has its manual virtual IPs also while nothing else defines the service."""
     SERVER_KEY: Final = 14
     """Servers prove tokens to each other, and a server key on Raft streams."""
+    KEPT_DELETIONS: Final = 14
+    """A restore keeps deleted tokens deleted."""
 
 
 class NewerFormat(ValueError):

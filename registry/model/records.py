@@ -353,6 +353,8 @@ class UsedSeeds(Record, frozen=True, kw_only=True):
     """Also the cluster's former IDs; see ``registry/snapshots/former_ids.py``."""
     revoked: tuple[str, ...] = ()
     """The names of other deleted management tokens, oldest first."""
+    displaced: tuple[str, ...] = ()
+    """The accessor IDs of the tokens that a restore removed. A later one may bring them back."""
     create_index: int = 0
     modify_index: int = 0
 

@@ -24,7 +24,9 @@ FORMER_HOSTS: Final = "of its hosts (they stay refused; for the remedy see docs/
 REVIVE_TOKENS: Final = "revive-tokens"
 """The flag and query parameter that bring back the tokens that were deleted since the snapshot."""
 
-DELETED_TOKENS: Final = f"of its tokens (they stay deleted; see -{REVIVE_TOKENS})"
+DELETED_TOKENS: Final = (
+    f"of its tokens (they stay deleted; -{REVIVE_TOKENS} brings back all but management tokens)"
+)
 """The kind for a snapshot's tokens that the cluster has deleted."""
 
 ACCEPT_LOSS: Final = "accept-loss"

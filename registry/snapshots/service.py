@@ -314,6 +314,7 @@ class Snapshots:
                 recovers_hosts=True,
                 requested_by=origin.accessor,
                 keeps_deletions=keeps_deletions,
+                has_former_id=upload.meta.cluster_id != self.cluster().id,
             )
             await self._propose(complete, origin)
         except BaseException:  # also if the caller has disconnected

@@ -265,8 +265,8 @@ def restore(
                 _echo_tokens(
                     "The snapshot has tokens that do not exist now:", report.revived_tokens
                 )
-                kind = "management tokens" if revive_tokens else "tokens"
-                echo(f"They become valid, except the {kind} that this cluster has deleted.")
+                echo(_fate_of_tokens(agent, revives=revive_tokens))
+            if agent.settings.token or agent.settings.token_file:
                 echo("Tokens that are newer than the snapshot stop working. Yours may be one.")
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return
@@ -291,6 +291,21 @@ def restore(
             "If you have none of them, see docs/guides/acl.md#resetting-the-bootstrap.",
             err=True,
         )
+
+
+def _fate_of_tokens(agent: HTTPClient, *, revives: bool) -> str:
+    """What a restore does with the snapshot's tokens that do not exist now, in a sentence."""
+    from lictor.registry.model.format_hold import FormatStatus
+    from lictor.registry.model.format_version import Since
+
+    try:
+        version = agent.get("/v1/lictor/operator/format").decode(FormatStatus).format
+    except AgentError as error:
+        return f"They may all become valid; the cluster's format decides, and is not known: {error}"
+    if version < Since.KEPT_DELETIONS:
+        return f"They all become valid, because the cluster has format {version}."
+    kind = "management tokens" if revives else "tokens"
+    return f"They become valid, except the {kind} that this cluster has deleted."
 
 
 def _tokens(agent: HTTPClient) -> list[RevivedToken] | None:

@@ -63,6 +63,8 @@ class ServerAdmission:
         self._confirmed: dict[int, tuple[ServerKey, float]] = {}
         """By Raft id, the key that a member stores, and until when that counts."""
         self._refused_since: dict[int, float] = {}
+        self._were_exempt: set[int] = set()
+        """Such a member may have no key when it is upgraded, and is given one without a proof."""
         self.named: dict[int, str] = {}
         """The servers that an operator is admitting at this moment, by Raft id, with the last
         reason why each was not added."""
@@ -87,6 +89,9 @@ class ServerAdmission:
         claimed = [each for each in claimed if each in members and any(self._key_file.key.secrets)]
         verdicts = await asyncio.gather(*map(self._is_upgraded, claimed))
         self._secrets.exempt = frozenset(compress(claimed, map(not_, verdicts)))
+        self._were_exempt = (self._were_exempt | self._secrets.exempt) & set(members)
+        if recorded_format(self._server.machine.state) >= Since.SERVER_KEY:
+            self._were_exempt.clear()
 
     async def _is_upgraded(self, member: int) -> bool:
         """Whether a release with a server key answers at the address that Raft has for it."""
@@ -123,6 +128,7 @@ class ServerAdmission:
         key, raft_id, address = self._key_file.key, candidate.raft_id, candidate.rpc_address
         is_fit = candidate.has_acls or raft_id in self._server.raft.configuration.members
         is_named = raft_id in self.named or self._hosts.is_recorded(candidate)
+        is_named |= raft_id in self._were_exempt and not self._may_lack_key(candidate)
         is_trusted = self._secrets.is_open or (is_fit and is_named)
         if is_trusted and (not any(key.secrets) or self._may_lack_key(candidate)):
             return True
@@ -150,6 +156,7 @@ class ServerAdmission:
                 )
             return False
         self._refused_since.pop(raft_id, None)
+        self._were_exempt.discard(raft_id)
         self._confirmed[raft_id] = key, now + RECHECK_INTERVAL
         return True
 

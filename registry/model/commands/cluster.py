@@ -62,6 +62,8 @@ class CompleteRestore(Command, frozen=True, tag="restore-complete"):
     the ACL bootstrap stays closed."""
     keeps_deletions: bool = False
     """Whether the other deleted tokens stay deleted too. It needs the cluster's own snapshot."""
+    has_former_id: bool = False
+    """Whether that snapshot is from before a rebuild or a recovery of the cluster."""
 
 
 class AbandonRestore(Command, frozen=True, tag="restore-abandon"):

@@ -436,8 +436,11 @@ def test_a_run_fails_if_its_closed_ports_would_refuse_its_proxy_or_another_insta
         assert (refused.wait(), refused.output, "9000" in refused.log) == (1, "", True)
         second = start_as(4243, PORT + 1)
         second.until("its start", lambda: second.output)
-        first.close()
         second.close()
+        proxy.stop()
+        proxy.command = [*as_user(4244), *lictor_command()]
+        hosts.here(proxy.launch)
+        assert (first.wait(), "4244" in first.log) == (1, True)
     finally:
         proxy.stop()
 

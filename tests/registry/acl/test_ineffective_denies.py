@@ -40,9 +40,10 @@ def test_a_deny_in_a_misspelled_block_is_refused_and_a_grant_is_not(kind):
 def test_a_rule_without_effect_is_refused_if_it_would_narrow_a_write(kind):
     wide = f'{kind.removesuffix("_prefix")}_prefix "" {{ policy = "write" }} '
     narrow = [both_forms(wrong, "a", policy="read")[0] for wrong in misspellings(kind)]
+    narrow += [f'{kind} {{ policy = "read" }}', 'kv "a" { policy = "list" }']
     for rule in (*narrow, both_forms(kind, "a/*", policy="read")[0]):
         assert_refused_but_loaded(wide + rule)
-        assert rules_problem('acl = "write" ' + rule) == ""
+        assert rules_problem(rule) == ""
     assert rules_problem(wide + 'identity "a" { policy = "read" }') == ""
 
 

@@ -191,6 +191,22 @@ async def test_a_restore_revives_a_deleted_token_only_on_request(cluster, at):
         assert [await is_valid(cluster, each) for each in (kept, leaked)] == [True, is_revived]
 
 
+@simulated(1, **MANAGED)
+async def test_a_restore_of_an_earlier_snapshot_does_not_forget_a_deletion(cluster):
+    earlier = await cluster.snapshot("s0", token=ROOT)
+    await asyncio.sleep(1)
+    kept, leaked = await cluster.create_token(""), await cluster.create_token("")
+    later = await cluster.snapshot("s0", token=ROOT)
+    await cluster.revoke_token(leaked)
+    for archive in (earlier, earlier, later):
+        await restore(cluster, archive)
+        await restart(cluster)
+    assert [await is_valid(cluster, each) for each in (kept, leaked)] == [True, False]
+    await cluster.revoke_token(kept)
+    await restore(cluster, later)
+    assert not await is_valid(cluster, kept)
+
+
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 @simulated(1, **MANAGED)
 async def test_a_restore_brings_back_the_tokens_that_an_earlier_restore_lacked(cluster, is_rebuilt):

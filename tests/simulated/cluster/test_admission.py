@@ -377,6 +377,22 @@ async def test_servers_with_a_key_go_back_under_a_hold_and_are_upgraded_again(
 
 
 @simulated()
+async def test_a_member_that_lost_its_key_while_it_was_exempt_gets_it_over_an_open_stream(
+    cluster, world, monkeypatch
+):
+    await form_held_cluster(cluster, monkeypatch)
+    await upgrade(cluster, "s0", "s1", "s2")
+    await until_one_key(cluster)
+    await cluster.stop(name := await cluster.follower())
+    world.host(name).disk.remove(KEY_FILE)
+    await start_last_release(cluster, monkeypatch, name, **NO_TOKEN)
+    await cluster.until_ready()
+    cluster.agents[await cluster.leader()].port.is_exempt = lambda _: True  # gossip is late
+    await upgrade(cluster, name)
+    await until_one_key(cluster)
+
+
+@simulated()
 async def test_only_a_member_that_has_gone_back_is_exempt_from_the_key(cluster, monkeypatch):
     await form_held_cluster(cluster, monkeypatch)
     await upgrade(cluster, "s0", "s1", "s2")

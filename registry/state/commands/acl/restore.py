@@ -22,40 +22,57 @@ def keep_revocations(state: State, restored: State, command: CompleteRestore) ->
     """
     if consul_owns(restored):
         return  # the tokens are replicated from Consul
-    deleted = _deleted_since(state, restored) if command.keeps_deletions else []
+    deleted = _deleted_since(state, restored, command) if command.keeps_deletions else []
     for accessor in deleted:
         restored.tokens.delete(accessor, index=restored.index)
-    if "acl" in state.cursors.rows:
-        return  # global tokens are replicated from the primary datacenter
+    if "acl" not in state.cursors.rows:  # or else the primary datacenter has the global tokens
+        _keep_management(state, restored, command.requested_by, has_dropped_tokens=bool(deleted))
+    _record_displaced(state, restored)
+
+
+def _keep_management(
+    state: State, restored: State, requested_by: str, *, has_dropped_tokens: bool
+) -> None:
     is_reopened = bool(reset_index(state)) and not reset_index(restored)
     if is_reopened and (bootstrap := state.bootstrap.rows.get(ONLY)) is not None:
         restored.bootstrap.put(bootstrap, index=restored.index)
     has_dropped_managers = _drop_deleted_managers(state, restored)
-    if is_reopened or has_dropped_managers or deleted:
-        _keep_token(state, restored, command.requested_by)
+    if is_reopened or has_dropped_managers or has_dropped_tokens:
+        _keep_token(state, restored, requested_by)
 
 
-def _deleted_since(state: State, restored: State) -> list[str]:
+def _deleted_since(state: State, restored: State, command: CompleteRestore) -> list[str]:
     """The accessor IDs of the tokens in the cluster's own snapshot that it has deleted since.
 
-    A token is not among them if an earlier restore removed it, or if ``state`` is too old to have
-    had it. The tokens of hosts follow the records of the hosts.
+    A token is not among them if an earlier restore removed it, or if ``state`` never had it. The
+    tokens of hosts follow the records of the hosts.
     """
-    gaps, host_tokens = state.history.extent.gaps, restored.hosts.entries("token")
+    spared = {*_displaced(state), *restored.hosts.entries("token")}
     is_secondary = "acl" in state.cursors.rows
+    gaps = state.history.extent.gaps if command.has_former_id else ()
+    # A rebuilt cluster knows nothing of the time between its first snapshot and its restore.
+    unknown = [(gap.saved_time, gap.restored_time) for gap in gaps if gap.saved_index]
     return sorted(
         token.accessor_id
         for token in restored.tokens.rows.values()
         if not state.tokens.count("secret", secret_digest(token.secret_id))
         and (token.local or not is_secondary)
-        and token.accessor_id not in host_tokens
+        and token.accessor_id not in spared
         and token.create_index <= state.index
-        and not any(
-            gap.saved_time < token.created_at <= gap.restored_time
-            for gap in gaps
-            if gap.saved_index
-        )
+        and not any(start < token.created_at <= end for start, end in unknown)
     )
+
+
+def _displaced(state: State) -> tuple[str, ...]:
+    return state.seeds.rows.get(ONLY, UsedSeeds()).displaced
+
+
+def _record_displaced(state: State, restored: State) -> None:
+    """Remember the tokens that this restore and earlier ones remove, and nobody has deleted."""
+    displaced = {*_displaced(state), *map(str, state.tokens.rows)} - restored.tokens.rows.keys()
+    if displaced != set(_displaced(restored)):
+        saved = restored.seeds.rows.get(ONLY, UsedSeeds())
+        restored.seeds.put(replace(saved, displaced=tuple(sorted(displaced))), index=restored.index)
 
 
 def _drop_deleted_managers(state: State, restored: State) -> bool:

@@ -82,6 +82,7 @@ class Listeners:
         """Observe until cancelled. Raises RunFailed if the program must not run."""
         clock, seen_at = self._clock, self._clock.now()
         while not self._refusal:
+            self._port.check_node_proxy(self._definition.public)  # it may have been replaced
             await self.observe()
             seen_at = clock.now() if self._is_listening else seen_at
             pause = INTERVAL if self._is_listening else pause_after(clock.now() - seen_at)
