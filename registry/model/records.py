@@ -445,7 +445,7 @@ class SourceIntention(Record, frozen=True, kw_only=True):
     name: str
     """Required. The calling service, or ``*`` for all. An exact name wins over ``*``."""
     namespace: str = ""
-    """A source in a namespace other than ``default`` or ``*`` matches no service.
+    """``default`` or ``*``. A stored source in another namespace matches no service.
 
     Empty for the default namespace, unless an entry named it; ``ns`` resolves it.
     """

@@ -101,9 +101,9 @@ def storing(*sources):
 
 
 def test_a_stored_misspelling_may_be_written_back():
-    state, stored = storing(deny("report "))
+    state, stored = storing(deny("report "), deny("web", namespace="prod"))
     check_intention_write(state, SetServiceIntentions(stored))
-    for source in (deny("other "), deny("other", namespace="Default")):
+    for source in (deny("other "), *(deny("other", namespace=ns) for ns in ("Default", "prod"))):
         with pytest.raises(Refused):
             check_intention_write(state, SetIntention("api", source))
 

@@ -91,9 +91,10 @@ def _check_characters(state: State, end: str, name: str, seen: Callable[[], set[
 
 
 def _check_namespace(end: str, namespace: str) -> None:
-    meant = namespace.strip().lower()
-    if meant != namespace and meant in {DEFAULT_NS, WILDCARD}:
-        raise Refused(f'the {end} namespace {namespace!a} matches no service; write "{meant}"')
+    if namespace not in {DEFAULT_NS, WILDCARD}:
+        raise Refused(
+            f'the {end} namespace {namespace!a} matches no service; write "{DEFAULT_NS}" or "*"'
+        )
 
 
 def _check_case(state: State, source: str, seen: Callable[[], set[str]]) -> None:

@@ -139,19 +139,6 @@ async def test_an_intention_moves_atomically_under_concurrent_updates(agent):
     assert json.loads((await agent.get(one)).body) == left
 
 
-async def test_an_entry_keeps_its_rules_about_other_namespaces(agent):
-    sources = [
-        {"Name": "web", "Action": "deny"},
-        {"Name": "web", "Namespace": "eng", "Action": "allow"},
-    ]
-    await written(agent, {"Kind": "service-intentions", "Name": "db", "Sources": sources})
-    read = json.loads((await agent.get("/v1/config/service-intentions/db")).body)
-    await written(agent, read)
-    for source, allowed in (("web", False), ("eng/web", True)):
-        checked = await agent.get(f"/v1/connect/intentions/check?source={source}&destination=db")
-        assert json.loads(checked.body) == {"Allowed": allowed}
-
-
 async def test_lists_can_be_filtered(agent):
     await written(agent)
     await written(agent, {"Kind": "service-defaults", "Name": "a", "Meta": {"team": "x"}})
