@@ -76,7 +76,7 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Raft ids of the voters among ``members``."""
     commit_index: int = 0
     wall: float = 0.0
-    """Its clock, in seconds since the Unix epoch."""
+    """The server's clock, in seconds since the Unix epoch."""
     leader_refuses_writes: bool = False
     """Whether its leader cannot commit. Since format version 14."""
     denies_by_default: bool = False

@@ -20,7 +20,7 @@ def record_version(imported: State) -> None:
     """Store the version of Consul's oldest server among the features."""
     servers = imported.services.by("name", "consul")
     minor = min(
-        (_minor_of((it.service.meta or {}).get("version", "")) for it in servers), default=0
+        (_minor_of((each.service.meta or {}).get("version", "")) for each in servers), default=0
     )
     if minor >= _FIRST_MINOR:
         imported.features.put(Feature(name=f"{_PREFIX}{minor}"), index=imported.index)

@@ -31,7 +31,7 @@ def assert_has_every_row(server, released_tables, *, is_restored=False):
     # the leader soon adds the addresses of the services that are not transparent
     had_one = {row["Service"] for row in released.get("virtual-addresses", ())}
     found["virtual-addresses"] = [
-        it for it in found["virtual-addresses"] if it["Service"] in had_one
+        each for each in found["virtual-addresses"] if each["Service"] in had_one
     ]
     for table in {"features", "mesh-features"} & set(released):  # a new leader turns them on
         found[table] = found[table] if released[table] else []

@@ -412,7 +412,10 @@ def refuse(cluster: UpgradingCluster, outdated: list[str]) -> None:
         status = call(client, "GET", "/v1/lictor/operator/format")
         assert (status["Format"], status["OlderServers"]) == (FORMAT_VERSION, [])
         call(client, "PUT", "/v1/snapshot", saved)
-        print("lines with the refusal:", {it.name: refusals(it) for it in (*old, *cluster.agents)})
+        print(
+            "lines with the refusal:",
+            {each.name: refusals(each) for each in (*old, *cluster.agents)},
+        )
         assert max(map(refusals, cluster.agents)) <= MAX_REFUSALS
     finally:
         cluster.agents += old  # to be stopped with the others

@@ -181,7 +181,7 @@ def upgrade(datacenters: list[Datacenter]) -> None:
             if agent is each.client:
                 each.start_sidecars()
             wait_for_probes(datacenters)
-            after = [it.records() for it in datacenters]
+            after = [each.records() for each in datacenters]
             assert after == before, (before, after)
             print(f"upgraded {agent.name} of {each.name}: both run as before")
 

@@ -111,7 +111,7 @@ def _in_zone(name, text, qtype, theirs, ours):
     if theirs.rcode != NXDOMAIN:  # no SOA, or SERVFAIL for a service without a name
         return not theirs.answers and not theirs.authority and ours.is_negative
     if is_virtual_name(text) and ours.rcode == NOERROR:
-        return all(ip_address(it[4]) in VIRTUAL for it in ours.answers if it[1] == A)
+        return all(ip_address(each[4]) in VIRTUAL for each in ours.answers if each[1] == A)
     is_registered = re.fullmatch(rf"_srv\.(dc1\.)?{DOMAIN}", text)  # a service of that name
     if NON_TERMINAL.fullmatch(text) and not is_registered:
         return ours.rcode == NOERROR and (ours.is_negative or qtype == ANY)

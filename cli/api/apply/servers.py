@@ -128,8 +128,8 @@ class Servers:
             "Delete": [f"{c.item.kind}/{c.item.name}" for c in changes if c.new is None],
         }
         with error_prefix(f"Error checking the config entries in {here.primary_datacenter}"):
-            own = read_federation(home) if self._agent.settings.datacenter else here
-            if own.primary_datacenter != here.primary_datacenter:
+            at_home = read_federation(home) if self._agent.settings.datacenter else here
+            if at_home.primary_datacenter != here.primary_datacenter:
                 raise Failure(
                     f"Error: config entries would be written in the agent's datacenter, which does"
                     f" not share them with {here.datacenter}. Use an agent of {here.datacenter}."

@@ -154,7 +154,11 @@ class Moves:
         process = claim.claimed.process
         others = tuple(rival for rival in peer.rivals if rival.address != address)
         known = next(
-            (it for it in peer.rivals if it.address == address and process in (it.process, b"")),
+            (
+                each
+                for each in peer.rivals
+                if each.address == address and process in (each.process, b"")
+            ),
             None,
         )
         may_be_clone = address != peer.former

@@ -39,7 +39,7 @@ def test_they_end_together_and_the_program_has_none_of_envoys_files(agent, tmp_p
         modes = [stat.S_IMODE(each.stat().st_mode) for each in (admin.parent, admin)]
         assert modes == [0o700, 0o600]
         sockets = psutil.Process(envoy).net_connections("tcp")
-        assert len([it for it in sockets if it.status == "LISTEN"]) == 1, "only the upstream"
+        assert len([each for each in sockets if each.status == "LISTEN"]) == 1, "only the upstream"
         os.kill(envoy if killed == "envoy" else run.process.pid, signal.SIGKILL)
         assert run.wait() == (1 if killed == "envoy" else -signal.SIGKILL)
         run.until_gone()

@@ -91,7 +91,7 @@ def test_the_filters_admit_what_the_intentions_allow(rules, settings, paths):
 
 def test_the_filters_agree_with_decide():
     rng = Random(2)
-    providers = tuple(JWTProvider(name=it, create_index=0, modify_index=0) for it in "pq")
+    providers = tuple(JWTProvider(name=each, create_index=0, modify_index=0) for each in "pq")
     for _ in range(400):
         rules, default = entry_sets.draw(rng), rng.random() < 0.8
         policy = Policy(rules=rules, default_allow=default, jwt_providers=providers)

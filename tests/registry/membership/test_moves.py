@@ -108,7 +108,7 @@ def test_a_refused_process_gets_the_name_30_s_after_the_member_has_failed(seed):
     pool.run(10.0 + 5 * seed)
     holder.alive = False
     others = [node for name, node in pool.nodes.items() if name != "x"]
-    assert pool.run(40.0, until=lambda: all(it.statuses()["x"] == "failed" for it in others))
+    assert pool.run(40.0, until=lambda: all(each.statuses()["x"] == "failed" for each in others))
     assert not pool.run(20.0, until=lambda: is_known_at(pool, refused))
     assert pool.run(12.0, until=lambda: is_known_at(pool, refused))
 

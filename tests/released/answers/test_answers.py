@@ -25,7 +25,7 @@ def changes(directory):
 def test_only_the_announced_answers_have_changed(tmp_path):
     found = list(changes(tmp_path))
     patterns = list(map(re.compile, announced("answers")))
-    unannounced = [line for line in found if not any(it.search(line) for it in patterns)]
+    unannounced = [line for line in found if not any(each.search(line) for each in patterns)]
     assert not unannounced, "\n".join(["Restore these, or list them in breaks.toml:", *unannounced])
     unused = [pattern.pattern for pattern in patterns if not any(map(pattern.search, found))]
     assert not unused, "Remove these from breaks.toml"

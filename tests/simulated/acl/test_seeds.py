@@ -172,7 +172,7 @@ async def test_a_restore_revives_no_deleted_management_token(cluster, leaked):
     for _ in range(2):  # the restored state remembers the deletion
         await restore(cluster, archive, SECOND)
         await restart(cluster)
-        valid = {it for it in (ROOT, SECOND, THIRD, planted) if await is_valid(cluster, it)}
+        valid = {each for each in (ROOT, SECOND, THIRD, planted) if await is_valid(cluster, each)}
         assert valid == {ROOT, SECOND, THIRD} - {leaked}
 
 
@@ -230,7 +230,7 @@ async def test_a_restore_keeps_no_newer_token_if_it_drops_none(cluster):
         await create(cluster, secret)
     await revoke(cluster, THIRD, by=ROOT)
     await restore(cluster, archive, SECOND)
-    assert [await is_valid(cluster, it) for it in (ROOT, SECOND, THIRD)] == [True, False, False]
+    assert [await is_valid(cluster, each) for each in (ROOT, SECOND, THIRD)] == [True, False, False]
 
 
 @simulated(1)

@@ -272,8 +272,8 @@ async def test_other_calls_are_not_denied_if_some_may_be_missing(cluster, lictor
         )
     for flags, expected in (((), (2, False)), (("-force",), (0, True))):
         code, text = await suggest(lictor, cluster, *flags)
-        wildcard = [it for it in parse_entries(text) if it["Name"] == "*"]
-        denies_all = any(DENY_ALL["Sources"][0] in it["Sources"] for it in wildcard)
+        wildcard = [each for each in parse_entries(text) if each["Name"] == "*"]
+        denies_all = any(DENY_ALL["Sources"][0] in each["Sources"] for each in wildcard)
         assert (code, denies_all) == expected
         assert "Warning" in text
 

@@ -48,8 +48,8 @@ async def gauges(cluster, at, token=""):
     found = await cluster.call(at, "GET", "/v1/agent/metrics", token=token)
     host = f".{platform.node()}."
     return {
-        (it["Name"].replace(host, ".", 1), *sorted(it["Labels"].values())): it["Value"]
-        for it in found["Gauges"]
+        (each["Name"].replace(host, ".", 1), *sorted(each["Labels"].values())): each["Value"]
+        for each in found["Gauges"]
     }
 
 

@@ -43,7 +43,10 @@ def keys_of(received):
     """Whether each event is a snapshot, and its keys."""
     events = map(json.loads, re.findall(rb"^data: (.*)$", received, re.MULTILINE))
     return [
-        ("Snapshot" in event, [it["Key"] for it in event["KV"]["Added"] + event["KV"]["Changed"]])
+        (
+            "Snapshot" in event,
+            [each["Key"] for each in event["KV"]["Added"] + event["KV"]["Changed"]],
+        )
         for event in events
     ]
 

@@ -194,7 +194,7 @@ async def test_a_live_migration_links_no_more_than_consul(cluster, monkeypatch, 
     await migration.until_phase(cluster, "mirroring")
     view = View(cluster.servers["s0"].machine.state)
     found = [
-        [it.service.name for it in mesh_config.gateway_services(view, name)]
+        [each.service.name for each in mesh_config.gateway_services(view, name)]
         for name in ("in", "out")
     ]
     assert [[name for name in each if name in ALL] for each in found] == LINKS

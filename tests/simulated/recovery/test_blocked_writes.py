@@ -64,7 +64,7 @@ async def check_outage(cluster, cures):
     for cure in cures:
         cure()
     await cluster.until_ready(within=3 * HANGS_FOR)
-    assert {it.body for it in (await write_everywhere(cluster, "after")).values()} == {b"true"}
+    assert {each.body for each in (await write_everywhere(cluster, "after")).values()} == {b"true"}
     stored = await cluster.get("c", "/v1/kv/?keys&consistent", token=ROOT)
     applied = [response for key, response in (early | late).items() if key in stored]
     assert all(map(may_take_effect, applied))
@@ -78,7 +78,7 @@ async def test_no_majority_can_store(cluster, world, fault, faulty, down):
     names = await roles(cluster)
     cluster.crash(*(names[role] for role in down))
     late = await check_outage(cluster, [fault(world.host(names[role]).disk) for role in faulty])
-    assert fault is hang or all(it.body.endswith(b"no space left on device") for it in late)
+    assert fault is hang or all(each.body.endswith(b"no space left on device") for each in late)
 
 
 @pytest.mark.parametrize("fault", [fill, hang])
@@ -96,8 +96,8 @@ async def test_one_disk_stops_no_write(cluster, world, fault, faulty):
     cure = fault(world.host(name).disk)
     await write_everywhere(cluster, "early")
     await asyncio.sleep(COMMIT_TIMEOUT)
-    assert {it.body for it in (await write_everywhere(cluster, "late")).values()} == {b"true"}
-    assert {it for it in cluster.agents if not await cluster.is_ready(it)} == {name}
+    assert {each.body for each in (await write_everywhere(cluster, "late")).values()} == {b"true"}
+    assert {each for each in cluster.agents if not await cluster.is_ready(each)} == {name}
     cure()
 
 

@@ -236,7 +236,7 @@ async def blocked_disks(incident):
     """The disks of some servers are full or hang. Each write gets an answer, and a true one."""
     site, rng = incident.site, incident.rng
     await incident.roles()
-    disks = [incident.world.host(it).disk for it in rng.sample(site.servers, rng.randint(1, 3))]
+    disks = [incident.world.host(each).disk for each in rng.sample(site.servers, rng.randint(1, 3))]
     usual = [(disk.capacity, disk.delay) for disk in disks]
     for disk in disks:
         if rng.random() < 0.6:

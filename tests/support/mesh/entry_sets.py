@@ -29,8 +29,10 @@ def draw(rng):
         for source in rng.sample(["web", "other", "*"], rng.randint(0, 3)):
             fields = {"action": action()}
             if destination == "db" and rng.random() < 0.7:
-                paths = (HTTPPermission(path_prefix=it) for it in rng.sample(PREFIXES, 2))
-                permissions = (Permission(action=action(), http=it, jwt=some_jwt()) for it in paths)
+                paths = (HTTPPermission(path_prefix=each) for each in rng.sample(PREFIXES, 2))
+                permissions = (
+                    Permission(action=action(), http=each, jwt=some_jwt()) for each in paths
+                )
                 fields = {"permissions": tuple(permissions)}
             rules.append(Rule(source=source, destination=destination, jwt=jwt, **fields))
     return tuple(rules)
