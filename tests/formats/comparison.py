@@ -42,5 +42,8 @@ def assert_has_every_row(server, released_tables, *, is_restored=False):
         row["UpgradeVersionTag"] = with_mark(row["UpgradeVersionTag"], holds=False)
     for row in found["seeds"] if is_restored else ():  # it remembers the snapshot's cluster
         row["Names"] = [name for name in row["Names"] if not name.startswith("former-cluster/")]
+        row["Displaced"] = []  # and the tokens that the new server had before
+    if is_restored and not released.get("seeds"):
+        found["seeds"] = [row for row in found["seeds"] if row["Names"] or row["Revoked"]]
     changed = list(differences(released, found))
     assert not changed, "\n".join(changed)

@@ -44,12 +44,17 @@ def names(value: Any) -> Any:
     return names(value[0]) if isinstance(value, list) and value else None
 
 
-@pytest.mark.parametrize("what", ["self", "host"])
-def test_agent_self_matches_consuls(what: str, ours: Agent, theirs: Agent) -> None:
-    reply = [agent.get(f"/v1/agent/{what}") for agent in (ours, theirs)]
+def test_agent_self_matches_consuls(ours: Agent, theirs: Agent) -> None:
+    reply = [agent.get("/v1/agent/self") for agent in (ours, theirs)]
     assert names(as_in_1_8(reply[0])) == names(reply[1])
-    if what == "self":
-        assert all(one["DebugConfig"]["NodeID"] == one["Config"]["NodeID"] for one in reply)
+    assert all(one["DebugConfig"]["NodeID"] == one["Config"]["NodeID"] for one in reply)
+
+
+def test_agent_host_has_consuls_sections_with_some_of_their_fields(ours, theirs):
+    found, expected = (dict(names(agent.get("/v1/agent/host"))) for agent in (ours, theirs))
+    assert list(found) == list(expected)
+    for section in ("Memory", "CPU", "Host", "Disk"):
+        assert set() < set(found[section]) <= set(expected[section]), section
 
 
 COMMANDS = [

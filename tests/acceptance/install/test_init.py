@@ -139,6 +139,9 @@ def test_revoked_tokens_stay_revoked_and_one_step_replaces_the_management_token(
         assert stored["metrics"]["accessor"] in report
         shell.check("lictor snapshot restore old.snap")
         assert (is_valid(first), is_valid("$CONSUL_HTTP_TOKEN")) == (False, True)
+        assert not is_valid(stored["metrics"]["secret"])
+        shell.check("lictor snapshot restore -revive-tokens old.snap")
+        assert (is_valid(first), is_valid(stored["metrics"]["secret"])) == (False, True)
         shell.check(rotate)
         assert (is_valid(first), is_valid("$CONSUL_HTTP_TOKEN")) == (False, True)
 
