@@ -8,6 +8,7 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from os.path import commonprefix
 from typing import Any, Final, TypeVar
 
@@ -22,6 +23,7 @@ from lictor.registry.model.commands.txn import (
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer
+from .check_credentials import may_see, without_credentials
 from .permissions import require, require_all, require_any
 
 S = TypeVar("S")
@@ -86,8 +88,16 @@ def visible_records(
         if len(keys) == len(some) and allows_folder_of(authorizer, keys, "read"):
             visible += some
         else:
-            visible += (one for one in some if _may_see(authorizer, *one.items()))
+            visible += (
+                _shown(authorizer, one) for one in some if _may_see(authorizer, *one.items())
+            )
     return tuple(visible)
+
+
+def _shown(authorizer: Authorizer, found: dict[str, Any]) -> dict[str, Any]:
+    if "Check" not in found:
+        return found
+    return {"Check": without_credentials(found["Check"], partial(may_see, authorizer))}
 
 
 def _may_see(authorizer: Authorizer, found: tuple[str, Any]) -> bool:

@@ -32,6 +32,13 @@ def shown_webhook(url: str) -> str:
     return origin[0]
 
 
+def shown_command(words: Any) -> Any:
+    """A command without its arguments."""
+    if isinstance(words, list | tuple):
+        return [words[0], *[HIDDEN] * (len(words) - 1)]
+    return HIDDEN
+
+
 def without_secrets(definition: Any) -> Any:
     """A service, check or watch, or a part of one, with whatever may be a credential hidden."""
     if isinstance(definition, list | tuple):
@@ -55,13 +62,6 @@ def _hidden(_: Any) -> str:
     return HIDDEN
 
 
-def _program(words: Any) -> Any:
-    """A command without its arguments."""
-    if isinstance(words, list | tuple):
-        return [words[0], *[HIDDEN] * (len(words) - 1)]
-    return HIDDEN
-
-
 def _names(values: Any) -> Any:
     return dict.fromkeys(values, HIDDEN) if isinstance(values, dict) else HIDDEN
 
@@ -80,8 +80,8 @@ _SHOWN: Final[dict[str, Callable[[Any], Any]]] = {
     "header": _hidden,
     "body": _hidden,
     "handler": _hidden,
-    "args": _program,
-    "scriptargs": _program,
+    "args": shown_command,
+    "scriptargs": shown_command,
     "http": lambda url: shown_url(str(url)),
     "http_handler_config": _http_handler,
     "config": _names,  # of a proxy or an upstream; Envoy's JSON may hold a tracing key

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar, get_type_hints
 
+from lictor.registry.acl.check_credentials import holds_checks, may_see, without_credentials
 from lictor.registry.filter import Fields
 from lictor.registry.model.questions.base import Question
 from lictor.registry.state.view import View
@@ -22,6 +23,9 @@ Handler = TypeVar("Handler", bound=Callable[..., object])
 Matches: TypeAlias = Callable[[Any], bool] | None
 """A compiled ``?filter=`` expression, if the request has one."""
 
+EvaluateAs: TypeAlias = Callable[[View, Caller, Any, Matches], object]
+"""Evaluates a question for a caller."""
+
 
 @dataclass(frozen=True, slots=True)
 class During:
@@ -31,7 +35,7 @@ class During:
     same then holds for ``?filter=``: a handler that supports it takes :data:`Matches` last.
     """
 
-    evaluate: Callable[[View, Caller, Any, Matches], object]
+    evaluate: EvaluateAs
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +44,7 @@ class Query:
 
     evaluate: Callable[..., object]
     """Takes a view and the question. No ACLs apply."""
-    evaluate_as: Callable[[View, Caller, Any, Matches], object]
+    evaluate_as: EvaluateAs
     """What the caller may see of the answer. Raises ``PermissionDenied`` if it may not ask."""
     acl: ACLFilter | During
     result: Any
@@ -88,9 +92,12 @@ def query(
         _view, question, *_ = hints.values()
         if question in QUERIES:
             raise TypeError(f"{question.__name__} already has a handler")
+        visible = (
+            acl.evaluate if isinstance(acl, During) else _filtering(handler, acl, nested=nested)
+        )
         QUERIES[question] = Query(
             handler,
-            acl.evaluate if isinstance(acl, During) else _filtering(handler, acl, nested=nested),
+            _hiding_credentials(visible) if holds_checks(hints["return"]) else visible,
             acl,
             hints["return"],
             filter,
@@ -104,9 +111,7 @@ def query(
     return declare
 
 
-def _filtering(
-    handler: Callable[..., object], acl: ACLFilter, *, nested: bool
-) -> Callable[[View, Caller, Any, Matches], object]:
+def _filtering(handler: Callable[..., object], acl: ACLFilter, *, nested: bool) -> EvaluateAs:
     """A function that evaluates and then filters, and notes if that omitted something."""
 
     def visible(view: View, caller: Caller, question: Question, _: Matches) -> object:
@@ -115,6 +120,16 @@ def _filtering(
         if shown is not value and (shown != value if nested else _is_shorter(shown, value)):
             caller.note_filtered()
         return shown
+
+    return visible
+
+
+def _hiding_credentials(evaluate: EvaluateAs) -> EvaluateAs:
+    """A function that evaluates, and hides the credentials of checks from a mere reader."""
+
+    def visible(view: View, caller: Caller, question: Question, matches: Matches) -> object:
+        value = evaluate(view, caller, question, matches)
+        return without_credentials(value, lambda owner: may_see(caller.authorizer, owner))
 
     return visible
 

@@ -20,6 +20,7 @@ from typing import Any, Final, TypeAlias
 
 from typing_extensions import override
 
+from lictor.registry.acl.check_credentials import Owner, owners_in
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import spend, spent
 from lictor.registry.model.questions.base import Question
@@ -51,6 +52,7 @@ SCAN_BATCH: Final = 32
 """Rows that a new selection tests between two looks at its allowance."""
 
 Predicate: TypeAlias = Callable[[Any], bool]
+Show: TypeAlias = Callable[[Any], object]
 
 
 class Outdated(Exception):
@@ -128,6 +130,8 @@ class Result(Materialized):
         """What rows have read that marks none of them, such as a config entry."""
         self.services: Counter[str] = Counter()
         """How many rows have each service name that tokens must be able to read."""
+        self.credential_owners: Counter[Owner] = Counter()
+        """How many checks with credentials each owner has in the rows."""
         self._rows_index = 0
         self._indexed_at = -1
         self._backlog = [(each, keys_in(view, each)) for each in ranges]
@@ -210,16 +214,29 @@ class Result(Materialized):
             yield self._marked.popitem()[0]
 
     def _count(self, service_of: Callable[[Any], str | None], row: Row | None, step: int) -> None:
-        if row is not None and (name := service_of(row.value)) is not None:
-            self.services[name] += step
-            if not self.services[name]:
-                del self.services[name]
+        if row is None:
+            return
+        if (name := service_of(row.value)) is not None:
+            _add(self.services, name, step)
+        for owner in owners_in(row.value):
+            _add(self.credential_owners, owner, step)
+
+
+def _add(counts: Counter[Any], name: Hashable, step: int) -> None:
+    counts[name] += step
+    if not counts[name]:
+        del counts[name]
 
 
 class Selection(Materialized):
-    """The rows of ``parent`` for which ``matches`` is true. ``name`` says which those are."""
+    """The rows of ``parent`` for which ``matches`` is true. ``name`` says which those are.
 
-    def __init__(self, parent: Materialized, name: Hashable, matches: Predicate) -> None:
+    ``show`` changes a record, or returns the same object. ``name`` then says how, too.
+    """
+
+    def __init__(
+        self, parent: Materialized, name: Hashable, matches: Predicate, show: Show | None = None
+    ) -> None:
         super().__init__(is_map=parent.current.is_map)
         self.parent = parent
         self.name = name
@@ -227,6 +244,7 @@ class Selection(Materialized):
         """Whether it is dropped once its one reader has it."""
         self.seen = parent.replaced
         self._matches = matches
+        self._show = show
         self._source = parent.current.rows
         """The version of the parent that it follows once the next two are used up."""
         self._unseen: Iterator[Row] = iter(self._source)
@@ -254,12 +272,13 @@ class Selection(Materialized):
         changes: dict[Key, Row | None] = {}
         while not is_done:
             if unseen := list(islice(self._unseen, SCAN_BATCH)):
-                changes |= {row.key: row for row in unseen if matches(row.decoded)}
+                selected = [row for row in unseen if matches(row.decoded)]
+                changes |= {row.key: self._shown(row) if self._show else row for row in selected}
                 spend(len(unseen))
             elif change := next(self._pending, None):
                 key, row = change
                 if row is not None and matches(row.decoded):
-                    changes[key] = row
+                    changes[key] = self._shown(row) if self._show else row
                 elif rows.get(key) is not None:
                     changes[key] = None
                 spend(1)
@@ -269,3 +288,11 @@ class Selection(Materialized):
                 break
         self._apply(changes)
         return is_done
+
+    def _shown(self, row: Row) -> Row:
+        assert self._show is not None
+        value = self._show(row.decoded)
+        if value is row.decoded:
+            return row
+        spend(2 + units_of(len(row.packed)))
+        return Row.of(row.key, value)

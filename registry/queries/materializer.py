@@ -2,7 +2,7 @@
 
 All tokens share the :class:`Result` of a question. Whether a token may read all of it is decided
 from its rules, without looking at a row; tokens that may not share a :class:`Selection` with those
-whose rules hide the same.
+whose rules hide the same rows, and the same credentials of checks.
 
 Invariants
     I1  ``_by_range`` has every result under each of its ranges, and ``_by_topic`` under the topics
@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from lictor.registry.acl.authorizer import Authorizer, Resource
+from lictor.registry.acl.check_credentials import Owner, may_see, without_credentials
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, remaining, spend
 from lictor.registry.limits.workers import CHEAP_UNITS
@@ -34,7 +35,7 @@ from lictor.runtime.lru import LRUMap
 from .acl_filter import Caller, RowsNamed, is_among
 from .declarations import QUERIES
 from .evaluate import FILTERS
-from .materialized import Materialized, Outdated, Predicate, Result, Selection
+from .materialized import Materialized, Outdated, Predicate, Result, Selection, Show
 from .residents import Residents
 from .row_source import ChangedRanges, RowSource, changed_records, count_in
 from .topic_index import TopicIndex
@@ -269,9 +270,12 @@ class Materializer:
         """Extend ``chain`` by what the caller may read, and then by what the filter matches."""
         [result] = chain
         assert isinstance(result, Result)
-        if caller and (scope := _scope(result, caller.authorizer)):
+        scope = _scope(result, caller.authorizer) if caller else ()
+        owners = _shown_owners(result, caller) if caller and result.credential_owners else None
+        if caller and (scope or owners is not None):
             is_readable = partial(_is_readable, result.source.guard, scope)
-            if not self._extend(chain, scope, is_readable, allowance, is_kept=True):
+            show = None if owners is None else partial(_with_credentials_of, owners)
+            if not self._extend(chain, (scope, owners), is_readable, allowance, show, is_kept=True):
                 return False
             # not noted after a filter of what rows are made of, which could probe hidden records
             is_probe = plan.filtered is not None and plan.source.applies_filter
@@ -287,13 +291,14 @@ class Materializer:
         name: Hashable,
         matches: Predicate,
         allowance: float,
+        show: Show | None = None,
         *,
         is_kept: bool,
     ) -> bool:
         parent = chain[-1]
         selection = parent.selections.get(name)
         if selection is None:
-            selection = parent.selections[name] = Selection(parent, name, matches)
+            selection = parent.selections[name] = Selection(parent, name, matches, show)
             selection.is_transient = not is_kept and not self._is_repeat(name)
         selection.is_transient &= not is_kept
         chain.append(selection)
@@ -404,6 +409,19 @@ def _scope(result: Result, authorizer: Authorizer) -> Scope:
         if len(names) < len(result.services):
             scope.append((resource, names))
     return tuple(scope)
+
+
+def _shown_owners(result: Result, caller: Caller) -> frozenset[Owner] | None:
+    """The owners whose checks keep their credentials for ``caller``; ``None`` if all do."""
+    authorizer = caller.authorizer
+    if authorizer.allows_all("node", "", "write"):
+        return None
+    owners = frozenset(owner for owner in result.credential_owners if may_see(authorizer, owner))
+    return owners if len(owners) < len(result.credential_owners) else None
+
+
+def _with_credentials_of(owners: frozenset[Owner], value: object) -> object:
+    return without_credentials(value, lambda owner: owner in owners)
 
 
 def _is_readable(guard: RowsNamed, scope: Scope, value: object) -> bool:

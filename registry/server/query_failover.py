@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import structlog
 
+from lictor.registry.acl.check_credentials import without_credentials
 from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.questions.base import Mode
@@ -56,5 +57,6 @@ async def fail_over(
                 "prepared query failover failed", datacenter=question.datacenter, error=str(error)
             )
         else:
-            answer.value, answer.index, answer.weight = found.value, found.index, found.weight
+            answer.value = without_credentials(found.value)  # the caller may be anybody
+            answer.index, answer.weight = found.index, found.weight
     return answer

@@ -26,7 +26,7 @@ from lictor.registry.model.questions.catalog import (
 )
 from lictor.registry.model.questions.kv import ListKeys, NameKeys
 from lictor.registry.model.questions.wrappers import Filtered, WithToken
-from lictor.registry.model.records import NO_CONNECT, NO_PROXY
+from lictor.registry.model.records import NO_CONNECT, NO_DEFINITION, NO_PROXY, CheckDefinition
 from lictor.registry.queries.answer_cache import AnswerCache, evaluate
 
 from .catalog import NEW, check, node, policy, service, token, uid
@@ -52,6 +52,7 @@ RULES = (
     'key "app/2" { policy = "deny" }',
 )
 RACK = (("rack", "1"),)
+DEFINITIONS = (NO_DEFINITION, NO_DEFINITION, CheckDefinition(body="secret"))
 
 QUESTIONS = (
     *(
@@ -108,7 +109,8 @@ def a_service(rng):
 
 def a_check(rng, name, instance):
     status = rng.choice(("passing", "passing", "critical"))
-    return check(name, rng.choice(("c", "C", "d")) + instance, service_id=instance, status=status)
+    changes = {"service_id": instance, "status": status, "definition": rng.choice(DEFINITIONS)}
+    return check(name, rng.choice(("c", "C", "d")) + instance, **changes)
 
 
 def a_registration(rng):

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from lictor.registry.acl.check_credentials import without_credentials
 from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import ReadElsewhere
 from lictor.registry.filter import QUERY_FIELDS
@@ -93,9 +94,10 @@ def _executed(
         readable = []
     if len(readable) < len(match.nodes):
         caller.note_filtered()
+    nodes = tuple(match.nodes[position] for position in readable)
     return QueryMatch(
         query=replace(match.query, token=""),
-        nodes=tuple(match.nodes[position] for position in readable),
+        nodes=without_credentials(nodes) if token else nodes,  # the caller may be anybody
         distances=tuple(match.distances[position] for position in readable)
         if match.distances
         else (),

@@ -388,11 +388,12 @@ async def test_a_primary_that_comes_back_empty_revokes_no_cached_token(cluster):
 @simulated(1, form=form)
 async def test_a_query_fails_over_with_its_stored_token(cluster):
     entry = {"Node": "n", "Address": "10.9.9.9", "Service": {"Service": "db"}}
-    await cluster.manage("PUT", "/v1/catalog/register", entry)
+    check = {"CheckID": "probe", "Status": "passing", "Definition": {"Body": "SECRET"}}
+    await cluster.manage("PUT", "/v1/catalog/register", entry | {"Check": check})
     reader, blind = await cluster.create_token(READS), await cluster.create_token("")
     local = (await make(cluster, "far", "token", Local=True))["SecretID"]
     service = {"Service": "db", "Failover": {"Datacenters": ["dc1"]}}
-    for title, secret in (("reader", reader), ("blind", blind), ("local", local)):
+    for title, secret in (("reader", reader), ("blind", blind), ("local", local), ("root", ROOT)):
         query = {"Name": title, "Token": secret, "Service": service}
         await cluster.call("far", "POST", "/v1/query", query, token=ROOT)
 
@@ -403,6 +404,8 @@ async def test_a_query_fails_over_with_its_stored_token(cluster):
         assert [await found(name, "reader"), await found(name, "blind", ROOT)] == [1, 0]
         assert [await found(name, "local"), await found(name, "local", ROOT)] == [0, 1]
         assert (await cluster.dns(name, "reader.query.consul")).rr
+        [instance] = (await cluster.get(name, "/v1/query/root/execute"))["Nodes"]
+        assert instance["Checks"][0]["Definition"]["Body"] == "hidden"
 
 
 @simulated(1, form=form)

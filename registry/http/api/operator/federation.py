@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from lictor.registry.acl.check_credentials import without_credentials
 from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.api.intentions.responses import go_time
@@ -254,6 +255,5 @@ def _shown(datacenter: str, seen: GatewayState) -> FederationState:
 
 
 def _gateway(instance: CheckServiceNode) -> GatewayInstance:
-    return GatewayInstance(
-        node=instance.node, service=instance.service, checks=instance.checks or None
-    )
+    checks = without_credentials(instance.checks)  # all callers share what was last seen
+    return GatewayInstance(node=instance.node, service=instance.service, checks=checks or None)
