@@ -14,7 +14,12 @@ from typing import Any, NamedTuple, get_args
 import msgspec
 from msgspec.structs import replace
 
-from lictor.registry.model.records import NO_DEFINITION, CheckDefinition, HealthCheck
+from lictor.registry.model.records import (
+    NO_DEFINITION,
+    CheckDefinition,
+    CheckServiceNode,
+    HealthCheck,
+)
 from lictor.registry.model.redaction import HIDDEN, shown_command, shown_url
 
 from .authorizer import Authorizer
@@ -48,6 +53,10 @@ def without_credentials(value: Any, keeps: Callable[[Owner], bool] = lambda _: F
             return value
         return replace(value, definition=hidden)
     if isinstance(value, list | tuple):
+        if value and type(value[0]) is CheckServiceNode:  # the usual answer: spare it the descent
+            definitions = [check.definition for instance in value for check in instance.checks]
+            if definitions.count(NO_DEFINITION) == len(definitions):
+                return value
         items = [without_credentials(item, keeps) for item in value]
         return type(value)(items) if any(map(is_not, items, value)) else value
     kind: type = type(value)
