@@ -34,6 +34,8 @@ class FakeKubernetes(ThreadingHTTPServer):
         self.generation = 0
         """Watches of an earlier one end with 410, unless they are silenced."""
         self.silenced = -1
+        self.compacted = 0
+        """A watch from an older version ends with 410, also if it opens only later."""
         self.bookmark()
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
@@ -69,8 +71,10 @@ class FakeKubernetes(ThreadingHTTPServer):
             self._emit("BOOKMARK", {"metadata": {"resourceVersion": str(len(self.events) + 1)}})
 
     def expire_watches(self):
-        self.generation += 1
-        self.bookmark()
+        with self.changed:
+            self.generation += 1
+            self.bookmark()
+            self.compacted = len(self.events)
 
     def silence_watches(self):
         self.silenced = self.generation
@@ -182,6 +186,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
         with fake.changed:
+            is_too_old = seen < fake.compacted
             while fake.generation is not None and fake.changed.wait_for(
                 lambda seen=seen: len(fake.events) > seen,
                 60 if generation <= fake.silenced else int(query["timeoutSeconds"]),
@@ -189,7 +194,7 @@ class Handler(BaseHTTPRequestHandler):
                 event, seen = fake.events[seen], seen + 1
                 if generation <= fake.silenced:
                     continue
-                if generation != fake.generation:
+                if is_too_old or generation != fake.generation:
                     self.send({"type": "ERROR", "object": {"code": 410, "message": "too old"}})
                     break
                 if event["type"] == "BOOKMARK" or concerns(event, kind, namespace):
