@@ -33,6 +33,7 @@ class During:
 
     It is for an answer that is aggregated or truncated, and so cannot be filtered afterwards. The
     same then holds for ``?filter=``: a handler that supports it takes :data:`Matches` last.
+    The rule must hide the credentials of checks itself.
     """
 
     evaluate: EvaluateAs
@@ -92,12 +93,12 @@ def query(
         _view, question, *_ = hints.values()
         if question in QUERIES:
             raise TypeError(f"{question.__name__} already has a handler")
-        visible = (
-            acl.evaluate if isinstance(acl, During) else _filtering(handler, acl, nested=nested)
-        )
+        has_checks = holds_checks(hints["return"])
         QUERIES[question] = Query(
             handler,
-            _hiding_credentials(visible) if holds_checks(hints["return"]) else visible,
+            acl.evaluate
+            if isinstance(acl, During)
+            else _filtering(handler, acl, nested=nested, has_checks=has_checks),
             acl,
             hints["return"],
             filter,
@@ -111,7 +112,9 @@ def query(
     return declare
 
 
-def _filtering(handler: Callable[..., object], acl: ACLFilter, *, nested: bool) -> EvaluateAs:
+def _filtering(
+    handler: Callable[..., object], acl: ACLFilter, *, nested: bool, has_checks: bool
+) -> EvaluateAs:
     """A function that evaluates and then filters, and notes if that omitted something."""
 
     def visible(view: View, caller: Caller, question: Question, _: Matches) -> object:
@@ -119,17 +122,9 @@ def _filtering(handler: Callable[..., object], acl: ACLFilter, *, nested: bool) 
         shown = acl(caller, question, value)
         if shown is not value and (shown != value if nested else _is_shorter(shown, value)):
             caller.note_filtered()
+        if has_checks:
+            return without_credentials(shown, lambda owner: may_see(caller.authorizer, owner))
         return shown
-
-    return visible
-
-
-def _hiding_credentials(evaluate: EvaluateAs) -> EvaluateAs:
-    """A function that evaluates, and hides the credentials of checks from a mere reader."""
-
-    def visible(view: View, caller: Caller, question: Question, matches: Matches) -> object:
-        value = evaluate(view, caller, question, matches)
-        return without_credentials(value, lambda owner: may_see(caller.authorizer, owner))
 
     return visible
 

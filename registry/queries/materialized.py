@@ -268,17 +268,17 @@ class Selection(Materialized):
 
     def _select(self, allowance: float) -> bool:
         """Go through the pending changes; return whether that was all of them."""
-        rows, matches, is_done = self.current.rows, self._matches, False
+        rows, matches, show, is_done = self.current.rows, self._matches, self._show, False
         changes: dict[Key, Row | None] = {}
         while not is_done:
             if unseen := list(islice(self._unseen, SCAN_BATCH)):
                 selected = [row for row in unseen if matches(row.decoded)]
-                changes |= {row.key: self._shown(row) if self._show else row for row in selected}
+                changes |= {row.key: _shown(row, show) if show else row for row in selected}
                 spend(len(unseen))
             elif change := next(self._pending, None):
                 key, row = change
                 if row is not None and matches(row.decoded):
-                    changes[key] = self._shown(row) if self._show else row
+                    changes[key] = _shown(row, show) if show else row
                 elif rows.get(key) is not None:
                     changes[key] = None
                 spend(1)
@@ -289,10 +289,10 @@ class Selection(Materialized):
         self._apply(changes)
         return is_done
 
-    def _shown(self, row: Row) -> Row:
-        assert self._show is not None
-        value = self._show(row.decoded)
-        if value is row.decoded:
-            return row
-        spend(2 + units_of(len(row.packed)))
-        return Row.of(row.key, value)
+
+def _shown(row: Row, show: Show) -> Row:
+    value = show(row.decoded)
+    if value is row.decoded:
+        return row
+    spend(2 + units_of(len(row.packed)))
+    return Row.of(row.key, value)

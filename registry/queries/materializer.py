@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.check_credentials import Owner, may_see, without_credentials
 from lictor.registry.filter import compile_filter
-from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, remaining, spend
+from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, metered, remaining, spend
 from lictor.registry.limits.workers import CHEAP_UNITS
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.kv import ListKeys, NameKeys
@@ -416,7 +416,9 @@ def _shown_owners(result: Result, caller: Caller) -> frozenset[Owner] | None:
     authorizer = caller.authorizer
     if authorizer.allows_all("node", "", "write"):
         return None
-    owners = frozenset(owner for owner in result.credential_owners if may_see(authorizer, owner))
+    owners = frozenset(
+        owner for owner in metered(result.credential_owners) if may_see(authorizer, owner)
+    )
     return owners if len(owners) < len(result.credential_owners) else None
 
 

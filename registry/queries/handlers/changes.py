@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from itertools import groupby
 from typing import Final
 
 from msgspec.structs import replace
 
 from lictor.registry.acl.authorizer import Access
+from lictor.registry.acl.check_credentials import may_see, without_credentials
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered, spend
@@ -75,7 +77,10 @@ def _readable(view: View, caller: Caller, question: ReadChanges, _: Matches) -> 
             ),
         )
 
-    return ChangePage(page.through, [e for e in map(shown, page.events) if not e.is_empty])
+    events = [event for event in map(shown, page.events) if not event.is_empty]
+    return ChangePage(
+        page.through, without_credentials(events, partial(may_see, caller.authorizer))
+    )
 
 
 def _permissions_changed_at(caller: Caller, prefixes: Iterable[str]) -> int:
