@@ -1,7 +1,7 @@
 """The credentials in the definition of an external check, and who may read them. Pure.
 
 A monitor needs them to run the check, and write on its node or service to report the result. So
-they are hidden from all other tokens, none of which can store the placeholders either.
+they are hidden from all other tokens.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from operator import is_not
 from typing import Any, NamedTuple, get_args
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from lictor.registry.model.records import (
     NO_DEFINITION,
@@ -79,6 +79,12 @@ def owners_in(value: object) -> list[Owner]:
     return owners
 
 
+def has_placeholders(written: CheckDefinition, stored: CheckDefinition) -> bool:
+    """Whether a field of ``written`` is what a reader sees in place of a stored credential."""
+    fields = zip(*map(astuple, (written, _hidden(stored), stored)), strict=True)
+    return any(new == shown != old for new, shown, old in fields)
+
+
 def holds_checks(annotation: Any) -> bool:
     """Whether a value of the type ``annotation`` can contain a check."""
     if annotation is HealthCheck:
@@ -99,7 +105,7 @@ def _hidden(definition: CheckDefinition) -> CheckDefinition:
     return replace(
         definition,
         http=shown_url(definition.http),
-        header=header and {name: [HIDDEN] for name in header},
+        header=header and {name: [HIDDEN] * len(values) for name, values in header.items()},
         body=definition.body and HIDDEN,
         script_args=arguments and tuple(shown_command(arguments)),
     )

@@ -10,19 +10,24 @@ HIDDEN: Final = "hidden"
 """The placeholder for a secret."""
 
 _USER: Final = re.compile(
-    r"^(?P<scheme>(?:[\w+.-]+:)?/+)?+"
+    r"^\s*+(?P<scheme>(?:[\w+.-]+:)?/+)?+"
     r"(?:[^/?#]*@"
     r"|[^/?#:\[]*:(?!\d*(?:[/?#]|$)).*@)",  # a password in which "/", "?" or "#" is not escaped
     re.DOTALL,
 )
-_PARAMETER_VALUE: Final = re.compile(r"=[^&]+")
+_BEFORE_PARAMETERS: Final = re.compile(r"(?=[?#])")
+_PARAMETER: Final = re.compile(r"(?P<name>[?#&](?:[^=&]*=(?=[^=&]))?)[^&]+")
+"""A parameter without a value has no name, since it may be a bare key."""
+_PROGRAM: Final = re.compile(r"[^\s=]*")
+"""A first word that is neither a whole command line nor a variable."""
 _ORIGIN: Final = re.compile(r"(?:(?:[\w+.-]+:)?/+)?[^/?#]*")
 
 
 def shown_url(url: str) -> str:
-    """``url`` without its user and password, and without the values of its query."""
-    start, mark, query = _USER.sub(rf"\g<scheme>{HIDDEN}@", url, count=1).partition("?")
-    return start + mark + _PARAMETER_VALUE.sub(f"={HIDDEN}", query)
+    """``url`` without its user and password, and without the values of its query and fragment."""
+    url = _USER.sub(rf"\g<scheme>{HIDDEN}@", url, count=1)
+    start, *parameters = _BEFORE_PARAMETERS.split(url, maxsplit=1)
+    return start + _PARAMETER.sub(rf"\g<name>{HIDDEN}", "".join(parameters))
 
 
 def shown_webhook(url: str) -> str:
@@ -35,7 +40,8 @@ def shown_webhook(url: str) -> str:
 def shown_command(words: Any) -> Any:
     """A command without its arguments."""
     if isinstance(words, list | tuple):
-        return [words[0], *[HIDDEN] * (len(words) - 1)]
+        program = words[0] if _PROGRAM.fullmatch(str(words[0])) else HIDDEN
+        return [program, *[HIDDEN] * (len(words) - 1)]
     return HIDDEN
 
 

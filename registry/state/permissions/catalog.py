@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
+from lictor.registry.acl.check_credentials import has_placeholders
 from lictor.registry.acl.permissions import denial, require_any
 from lictor.registry.acl.proxy_settings import added_setting, require_settings, without_settings
 from lictor.registry.acl.txn import require_reading
@@ -22,6 +23,7 @@ from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEnt
 from lictor.registry.model.commands.txn import CheckOperation, NodeOperation, ServiceOperation
 from lictor.registry.model.records import (
     CRITICAL,
+    NO_DEFINITION,
     NODE_MAINTENANCE,
     SERF_HEALTH,
     WARNING,
@@ -29,6 +31,7 @@ from lictor.registry.model.records import (
     Node,
     NodeService,
 )
+from lictor.registry.model.redaction import HIDDEN
 
 from .check import PermissionCheck
 from .claims import DELETES, id_holders
@@ -115,7 +118,7 @@ def register(acl: PermissionCheck, command: RegisterEntity) -> None:
     Only :func:`authorized_registration` gives the command that is safe to propose.
 
     Raises:
-        Refused: a check belongs to another node.
+        Refused: a check belongs to another node, or has placeholders for its credentials.
     """
     node, service = command.node, command.service
     if _changes_node(acl, command) or (
@@ -130,6 +133,7 @@ def register(acl: PermissionCheck, command: RegisterEntity) -> None:
                 f'a check\'s Node is "{check.node}", but the registration is for "{node.name}"'
             )
         _write_check(acl, check, "" if service is None else service.id)
+        _refuse_placeholders(acl, check)
 
 
 def _changes_node(acl: PermissionCheck, command: RegisterEntity) -> bool:
@@ -192,6 +196,18 @@ def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") ->
         acl.require_service(name)  # a node's check would be listed among that service's
 
 
+def _refuse_placeholders(acl: PermissionCheck, check: HealthCheck) -> None:
+    """Refuse a reader's copy of an external check, which would replace its credentials."""
+    if check.definition == NO_DEFINITION:
+        return
+    for known in acl.checks(check.node, check.check_id):
+        if known and has_placeholders(check.definition, known.definition):
+            raise Refused(
+                f'the Definition of check "{check.check_id}" has "{HIDDEN}" in place of its '
+                "credentials; read it with a token that may write its node or service"
+            )
+
+
 def deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
     """Require write on the node, or else on the service that is removed or owns the check.
 
@@ -245,3 +261,5 @@ def check_step(acl: PermissionCheck, step: CheckOperation) -> None:
         require_reading(acl.authorizer, step)
     else:
         _write_check(acl, step.check)
+        if step.verb not in DELETES:
+            _refuse_placeholders(acl, step.check)

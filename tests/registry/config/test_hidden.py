@@ -33,6 +33,8 @@ WEBHOOK = {"path": "https://SECRET@hooks.example/SECRET?a=SECRET", "header": {"A
         {"service": {"name": "w", "connect": {"sidecar_service": {"proxy": PROXY}}}},
         {"watches": [{"type": "nodes", "handler_type": "http", "http_handler_config": WEBHOOK}]},
         {"watches": [{"type": "nodes", "args": ["/bin/notify", "SECRET"]}]},
+        {"watches": [{"type": "nodes", "args": ["notify -p SECRET"]}]},
+        {"watches": [{"type": "nodes", "args": ["KEY=SECRET", "notify"]}]},
         {"watches": [{"type": "nodes", "Handler": "KEY=SECRET notify"}]},
         {"config_entries": {"bootstrap": [{"Kind": "inline-certificate", "PrivateKey": "SECRET"}]}},
         {"telemetry": {"circonus_submission_url": "https://trap.example/check/SECRET"}},
@@ -50,13 +52,21 @@ def test_the_shown_checks_can_still_be_told_apart():
 
 @pytest.mark.parametrize(
     "url",
-    ["", "http://a", "http://a:80/@me?ready", "http://[::1]:80/a@b", "http://:80/x", "a:80/b@c"],
+    ["", "http://a", "http://a:80/@me", "http://[::1]:80/a@b", "http://:80/x", "a:80/b@c"],
 )
 def test_a_url_without_credentials_is_shown_whole(url):
     assert shown_url(url) == url
 
 
-@pytest.mark.parametrize("start", ["http://", "HTTPS://", "//", ""])
+@pytest.mark.parametrize("mark", ["?", "?a=1&", "#", "?a=1#"])
+@pytest.mark.parametrize("parameter", ["SECRET", "SECRET=", "SECRET==", "k=SECRET", "k=SECRET=="])
+def test_no_parameter_is_shown_that_may_be_a_key(mark, parameter):
+    shown = shown_url(f"http://a/health{mark}{parameter}&last=1")
+    assert ("SECRET" in shown, shown_url(shown)) == (False, shown)
+    assert shown.startswith("http://a/health")
+
+
+@pytest.mark.parametrize("start", ["http://", "HTTPS://", "//", "", " http://", "\thttp://"])
 @pytest.mark.parametrize("password", ["SECRET", *(f"SECRET{each}SECRET" for each in "@:/?#% \n")])
 def test_no_password_is_shown_even_in_a_malformed_url(start, password):
     for show in (shown_url, shown_webhook):

@@ -13,7 +13,7 @@ from lictor.registry.model.questions.wrappers import WithToken
 READS = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } operator = "read"'
 DEFINITION = {
     "HTTP": "https://user:SECRET@db.example/health?key=SECRET",
-    "Header": {"Authorization": ["Bearer SECRET"]},
+    "Header": {"Authorization": ["Bearer SECRET"], "Cookie": ["a=SECRET", "b=SECRET"]},
     "Body": "SECRET",
     "ScriptArgs": ["probe", "-p", "SECRET"],
     "Interval": "10s",
@@ -89,7 +89,7 @@ async def test_a_reader_gets_the_rest_of_a_definition_and_a_monitor_only_its_own
         assert DEFINITION.items() <= whole["Definition"].items()
         hidden = {
             "HTTP": "https://hidden@db.example/health?key=hidden",
-            "Header": {"Authorization": ["hidden"]},
+            "Header": {"Authorization": ["hidden"], "Cookie": ["hidden", "hidden"]},
             "Body": "hidden",
             "ScriptArgs": ["probe", "hidden", "hidden"],
         }
@@ -113,3 +113,27 @@ async def test_no_indirect_read_gives_the_credentials_of_an_external_check(clust
     changes = await server.read(WithToken(ReadChanges((), ("db",), before), reader))
     for each in map(repr, (*shown, states, changes.value)):
         assert ("db.example/health" in each, "SECRET" in each) == (True, False)
+
+
+@with_acls(1)
+async def test_a_placeholder_never_replaces_the_credential_that_it_stands_for(cluster):
+    await register_external(cluster, "n0")
+    path, reader = "/v1/health/checks/db", await cluster.create_token(READS)
+    [whole] = await cluster.call("s0", "GET", path, token=ROOT)
+    [copy] = await cluster.call("s0", "GET", path, token=reader)
+
+    def writes(check):
+        entry = {"Node": "n0", "SkipNodeUpdate": True, "Check": check}
+        yield "/v1/catalog/register", entry
+        yield "/v1/txn", [{"Check": {"Verb": "set", "Check": check}}]
+
+    for field in ("HTTP", "Header", "Body", "ScriptArgs"):
+        mixed = whole["Definition"] | {field: copy["Definition"][field], "Interval": "5s"}
+        for name in ("s0", "c"):
+            for request in writes(whole | {"Definition": mixed}):
+                assert await cluster.status(name, "PUT", *request, token=ROOT) != 200, field
+    assert await cluster.call("s0", "GET", path, token=ROOT) == [whole]
+    for request in writes(whole | {"Definition": DEFINITION | {"Body": "new"}}):
+        await cluster.manage("PUT", *request)
+    await cluster.manage("PUT", "/v1/txn", [{"Check": {"Verb": "delete", "Check": copy}}])
+    assert await cluster.call("s0", "GET", path, token=ROOT) == []
