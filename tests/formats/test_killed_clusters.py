@@ -51,6 +51,10 @@ def contents(state):
     return [describe(read_snapshot_frame(frame)) for frame in state.snapshot().frames()]
 
 
+def has_passed(check):
+    return check["Status"] == "passing" and check["Output"]
+
+
 def test_every_released_format_has_a_cluster():
     assert {FORMAT_OF[name] for name in CLUSTERS if name in FORMAT_OF} == set(FORMAT_OF.values())
 
@@ -88,7 +92,8 @@ def test_all_agents_start_on_their_data(commits, tmp_path):
         assert status["Hold"] == (first_format >= MARKED_FORMAT)
         assert not status["Hold"] or status["Format"] == first_format
 
-        wait_for(client, "/v1/agent/checks", lambda found: found["cart-tcp"]["Output"])
+        # It probes the agent's own HTTP port, which may open after its first run.
+        wait_for(client, "/v1/agent/checks", lambda found: has_passed(found["cart-tcp"]))
         for path, answer in json.loads((tmp_path / "client.json").read_text()).items():
             assert list(differences(answer, send(client, "GET", path, token="").json(), path)) == []
         keyrings = send(server, "GET", "/v1/operator/keyring").json()

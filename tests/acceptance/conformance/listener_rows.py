@@ -153,7 +153,7 @@ def test_an_exposed_path_is_served_in_plaintext_and_nothing_else(mesh, proxy_fie
 
 @pytest.mark.parametrize("where", ["registration", "service-defaults"])
 def test_the_agent_runs_an_exposed_check_through_the_proxy(mesh, proxy_fields, where):
-    url = f"http://127.0.0.1:{mesh.registrations['v1']['Port']}/health?deep"
+    url = f"http://127.0.0.1:{mesh.registrations['v1']['Port']}/health?deep=1"
     check = {"ID": "exposed", "Name": "exposed", "ServiceID": "v1", "HTTP": url, "Interval": "1s"}
     if where == "registration":
         proxy_fields("v1", Expose={"Checks": True})
@@ -163,7 +163,7 @@ def test_the_agent_runs_an_exposed_check_through_the_proxy(mesh, proxy_fields, w
 
     def passes_through():
         found = mesh.agent.get("/v1/agent/checks")["exposed"]
-        return f":{found.get('ExposedPort')}/health?deep: 200" in found["Output"]
+        return f":{found.get('ExposedPort')}/health?deep=hidden: 200" in found["Output"]
 
     try:
         wait_for("the check passes through the proxy", passes_through)
