@@ -1,4 +1,4 @@
-# Any image with Python 3.11 or newer works. A tag moves: for a repeatable build, pass one with its digest.
+# Any image with Python 3.14 or newer works. A tag moves: for a repeatable build, pass one with its digest.
 ARG PYTHON_IMAGE=python:3.14-slim
 FROM ${PYTHON_IMAGE}
 

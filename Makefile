@@ -1,4 +1,4 @@
-# Development commands; `make help` lists them. Requires Python 3.11 or newer with venv, git, make, PyPI.
+# Development commands; `make help` lists them. Requires Python 3.14 or newer with venv, git, make, PyPI.
 
 PYTHON ?= python3
 VENV := .venv
@@ -94,7 +94,7 @@ clean:  ## Remove the virtual environment, caches and build output
 
 # The stamp file skips the install until pyproject.toml or requirements.lock changes.
 $(STAMP): pyproject.toml requirements.lock
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed (PYTHON=python3.12 make ...)")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Python 3.14 or newer is needed (PYTHON=python3.14 make ...)")'
 	@echo "Setting up $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c requirements.lock -e '.[dev]'

@@ -6,7 +6,7 @@ A record is frozen. Its JSON has Consul's Go field names in declaration order, a
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, Final, NewType, TypeVar
+from typing import Any, Final, NewType
 
 import msgspec
 
@@ -62,10 +62,7 @@ class Record(
     """Base class of records: frozen, with Go field names and defaults omitted."""
 
 
-RecordT = TypeVar("RecordT", bound=Record)
-
-
-def recast(source: Record, target: type[RecordT], /, **changes: object) -> RecordT:
+def recast[RecordT: Record](source: Record, target: type[RecordT], /, **changes: object) -> RecordT:
     """A ``target`` with ``changes``, and otherwise with the fields of ``source`` of the same name.
 
     The copy is shallow: give a field whose type differs between the two in ``changes``.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -16,8 +16,6 @@ from .context import DNSQuestion
 from .instances import excluding_check
 from .selection import with_port
 from .service_records import AddressEncoder, InstanceSet
-
-T = TypeVar("T")
 
 MIN_INSTANCES: Final = 32
 """Smaller services are prepared anew for each reply."""
@@ -59,7 +57,7 @@ class LargeServices:
         """As :func:`~.service_records.address_records`, for a result of :meth:`healthy`."""
         return self._project(name, healthy.instances, AddressEncoder.of(healthy, question))
 
-    def _project(
+    def _project[T](
         self,
         name: Hashable,
         instances: Sequence[CheckServiceNode],

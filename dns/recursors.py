@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from ipaddress import ip_address
-from typing import Final, Literal, cast
+from typing import Final, Literal, cast, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.runtime.interfaces import Runtime
 

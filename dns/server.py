@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.model.dns_explanation import DNSExplanation

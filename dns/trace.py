@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.registry.model.records import CheckServiceNode
 

@@ -91,7 +91,7 @@ async def put(members, key, value):
         for each in members:
             try:
                 return await each.node.propose(command)
-            except (NotLeader, Busy):
+            except NotLeader, Busy:
                 await asyncio.sleep(0.01)
 
 

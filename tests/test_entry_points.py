@@ -37,7 +37,7 @@ SWITCHED_OFF = {
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [
-        ("lictor.cli.entry", {"click", "msgspec", "typing_extensions"}),
+        ("lictor.cli.entry", {"click", "msgspec"}),
         ("lictor.cli.main", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.connect.proxy.worker.main", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.daemon.main", {"aiohttp", "cryptography", "rich", "yaml"}),

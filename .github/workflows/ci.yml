@@ -21,10 +21,10 @@ jobs:
       fail-fast: false
       matrix:
         group: [core, consul, envoy, browser] # parts of `make test-long`; core also runs `make test`
-        python: ["3.11"]
+        python: ["3.14"] # that of the package and the image
         include:
           - group: core
-            python: "3.14" # the container image's
+            python: "3.15"
     steps:
       - uses: actions/checkout@v5
         with:
@@ -52,7 +52,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: requirements.lock
       - run: make compose-test

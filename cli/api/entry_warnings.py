@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import GenericAlias
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ from lictor.registry.config_entries.warnings import (
 )
 from lictor.registry.model.records import ServiceIntentions
 
-T = TypeVar("T")
-
 
 class _Source(msgspec.Struct, frozen=True, rename="pascal"):
     name: str
@@ -52,7 +50,7 @@ _LENIENT: Final[dict[type[Any], type[Any]]] = {
 }
 
 
-def _read(agent: HTTPClient, path: str, shape: type[T]) -> T | None:
+def _read[T](agent: HTTPClient, path: str, shape: type[T]) -> T | None:
     """``None`` if there is no such entry, or the token may not read it."""
     with suppress(Failure), error_prefix("Error reading a config entry"):
         return agent.get(f"/v1/config/{path}", {"durations": "text"}).decode(shape)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
-from typing import TypeVar
 
 from lictor.client.core.lease import TIMING, Timing
 from lictor.client.core.locks import Exclusion
@@ -14,8 +13,6 @@ from lictor.client.core.steps import Steps
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.threads import ThreadDriver
 from lictor.runtime.watchdog import now
-
-T = TypeVar("T")
 
 
 class Session:
@@ -36,7 +33,7 @@ class Session:
         """Whether the session may be gone. After :meth:`begin_use` that is final."""
         return self._renewed.lease.is_lost(now())
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """The result of an operation of a lock. Raises AgentError."""
         return self._driver.run(steps)
 

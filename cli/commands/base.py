@@ -19,10 +19,9 @@ import inspect
 import os
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 import click
-from typing_extensions import override
 
 from lictor.cli.api.settings import Http, settings_from
 from lictor.cli.console.flags import Flag, parse

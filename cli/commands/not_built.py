@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import override
+
 import click
-from typing_extensions import override
 
 from lictor.process.errors import Failure
 from lictor.registry.compat import unsupported

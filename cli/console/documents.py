@@ -5,21 +5,18 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Collection, Mapping
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import msgspec
 
 from lictor.registry.compat.unsupported import feature_of
 from lictor.runtime.text import json_hint
 
-T = TypeVar("T")
-StructT = TypeVar("StructT", bound=msgspec.Struct)
-
 MAX_DEPTH: Final = 200
 TOO_DEEP: Final = f"it is nested deeper than {MAX_DEPTH} levels"
 
 
-def _shallow(document: T) -> T:
+def _shallow[T](document: T) -> T:
     """Return ``document``; raise ValueError if it is deep enough to overflow the stack later."""
     level: list[Any] = [document]
     for _ in range(MAX_DEPTH + 1):
@@ -135,7 +132,9 @@ def as_json(parsed: Any, hint: Any) -> Any:
     return Converter().convert(parsed, hint)
 
 
-def as_struct(value: Any, struct: type[StructT], *, ignoring: Collection[str] = ()) -> StructT:
+def as_struct[StructT: msgspec.Struct](
+    value: Any, struct: type[StructT], *, ignoring: Collection[str] = ()
+) -> StructT:
     """Convert an object whose keys may be in any letter case, with or without underscores.
 
     ``null`` means the field's default. ``ignoring`` names other keys that the object may have.

@@ -13,16 +13,13 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import click
 
 from lictor.process.errors import BadFlag, UnknownFlag
 from lictor.registry.compat import durations
 from lictor.runtime.os_text import parse_bool
-
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 
 MANY: Final = sys.maxsize
 """As ``max_args``: any number of arguments."""
@@ -58,7 +55,7 @@ def _parse_integer(text: str) -> int:
     return sign * int(digits, 0)
 
 
-class Kind(Generic[T]):
+class Kind[T]:
     """The type of a flag's value. ``name`` is its placeholder in the help."""
 
     def __init__(self, name: str, read: Callable[[str], T], *, separator: str = "") -> None:
@@ -149,7 +146,7 @@ class Flag(click.Option):
             raise BadFlag(f'Error in -{self.word}="{text}": {error}') from error
 
 
-def flag(
+def flag[F: Callable[..., Any]](
     name: str,
     kind: Kind[Any],
     text: str,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final
 
 from lictor.process.errors import Failure
 from lictor.runtime.os_text import open_error, os_reason
@@ -13,14 +13,12 @@ from lictor.runtime.text import NotText, decode_text
 
 from .flags import TEXT, flag
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 MAX_INPUT_BYTES: Final = 256 << 20
 PRETTY: Final = "pretty"
 JSON: Final = "json"
 
 
-def format_flag(function: F) -> F:
+def format_flag[F: Callable[..., Any]](function: F) -> F:
     """Add ``-format`` to a command, which checks the value with :func:`wants_json`."""
     return flag("-format", TEXT, "The output format: pretty or json.", default=PRETTY)(function)
 

@@ -15,10 +15,9 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.runtime.tls_context import new_context
 

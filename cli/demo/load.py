@@ -8,10 +8,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from http.client import HTTPException
-from typing import Final
+from typing import Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.runtime.system import SystemClock
 
@@ -133,5 +132,5 @@ def _answer_of(url: str) -> str:
     try:
         with LOCAL_OPENER.open(url, timeout=TIMEOUT) as answer:
             return str(answer.read(MAX_ANSWER).decode(errors="replace"))
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return ""

@@ -40,7 +40,7 @@ def owner_of(path: Path) -> int | None:
     """The owner's ID; ``None`` if ``path`` is missing or out of reach."""
     try:
         return path.stat().st_uid
-    except (OSError, ValueError):  # a setting may have a null character
+    except OSError, ValueError:  # a setting may have a null character
         return None
 
 

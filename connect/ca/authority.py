@@ -13,10 +13,9 @@ import re
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, override
 
 from cryptography import x509
-from typing_extensions import override
 
 from lictor.connect.errors import ConnectError
 

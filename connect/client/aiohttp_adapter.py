@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 from weakref import WeakKeyDictionary, WeakSet
 
 import aiohttp
 from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
-from typing_extensions import override
 
 from lictor.runtime.interfaces import Listener
 from lictor.runtime.tls_context import HTTP1, client_context

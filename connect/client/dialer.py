@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import unquote
 
 from lictor.connect.ca.spiffe import ServiceIdentity
@@ -20,9 +20,6 @@ from .errors import NoEndpoint, NotReached
 from .state import MeshState, Name
 from .streams import Outgoing
 from .tls import AuthorizedStream, Unwelcome, authorizing_context
-
-T = TypeVar("T")
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 ATTEMPTS: Final = 3
 """Endpoints tried for one connection."""
@@ -86,7 +83,7 @@ class Dialer:
         transport, made = await self.open(protocol, service, datacenter=datacenter, timeout=timeout)
         return readers[-1], asyncio.StreamWriter(transport, made, readers[-1], loop)
 
-    async def open(
+    async def open[ProtocolT: asyncio.BaseProtocol](
         self,
         factory: Callable[[], ProtocolT],
         service: str,
@@ -102,7 +99,7 @@ class Dialer:
 
         return await self._attempt((service, datacenter), attempt, timeout)
 
-    async def attempt_host(
+    async def attempt_host[T](
         self, name: Name, attempt: Callable[[Choice], Awaitable[T]], timeout: float
     ) -> T:
         """For adapters: run ``attempt`` for endpoints of the lower-case ``name``, like ``dial``.
@@ -125,7 +122,7 @@ class Dialer:
         """For adapters: whether the endpoint of ``choice`` could be chosen now."""
         return self._state.is_selected(choice.name, choice.endpoint.key)
 
-    async def _attempt(
+    async def _attempt[T](
         self, name: Name, attempt: Callable[[Choice], Awaitable[T]], timeout: float
     ) -> T:
         clock = self._state.runtime.clock

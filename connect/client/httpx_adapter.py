@@ -7,11 +7,10 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, It
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, override
 
 import httpcore
 import httpx
-from typing_extensions import override
 
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tls import describe_tls_error

@@ -7,9 +7,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import cast
-
-from typing_extensions import override
+from typing import cast, override
 
 from lictor.connect import keepalive
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection

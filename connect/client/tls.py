@@ -13,9 +13,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from functools import partial
 from io import BytesIO
-from typing import Any, NoReturn, TypeAlias
-
-from typing_extensions import override
+from typing import Any, NoReturn, TypeAlias, override
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.errors import ConnectError

@@ -6,10 +6,9 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 import uvicorn
-from typing_extensions import override
 
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -78,7 +77,7 @@ class EmbeddedServer(uvicorn.Server):
 
     @override
     @contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         yield
 
     async def _run(self) -> None:

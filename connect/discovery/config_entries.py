@@ -8,10 +8,9 @@ Source: fields and their order as Consul 1.8.7 prints them; newer ones are marke
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias, get_args
+from typing import Any, Final, TypeAlias, get_args, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import (

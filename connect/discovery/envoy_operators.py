@@ -138,7 +138,7 @@ def _are_alternatives(text: str) -> bool:
             or operator_problem(each["command"], each.get("param"), None)
             for each in given
         )
-    except (AttributeError, LookupError, RecursionError, TypeError, ValueError):
+    except AttributeError, LookupError, RecursionError, TypeError, ValueError:
         return False
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, Final, Literal, TypeVar, get_origin
+from typing import Any, Final, Literal, get_origin
 
 import msgspec
 
@@ -24,8 +24,6 @@ from .extension_scope import (
 )
 from .header_variables import CONTROL
 from .route_rules import TOKEN, fits_envoy
-
-T = TypeVar("T")
 
 LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
 STATUSES: Final = frozenset(
@@ -244,7 +242,7 @@ def _lists() -> frozenset[str]:
     return frozenset(each.encode_name for each in fields if get_origin(each.type) is tuple)
 
 
-def _parsed(arguments: dict[str, Any], shape: type[T]) -> T:
+def _parsed[T](arguments: dict[str, Any], shape: type[T]) -> T:
     try:
         return msgspec.convert(arguments, shape, strict=False)
     except msgspec.ValidationError as error:

@@ -5,10 +5,9 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.records import UNNAMED, DefaultName, Entry, GoDuration, Record, Uint32

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from .rollout_state import META_KEY, SETTINGS_KEY
 from .traffic_entries import ServiceResolver, ServiceSplitter
-
-EntryT = TypeVar("EntryT", ServiceResolver, ServiceSplitter)
 
 VERSION_PREFIX: Final = "lictor-version-"
 """Followed by the name of a generated subset. The value is its version."""
@@ -35,7 +33,9 @@ def records(entry: ServiceResolver | ServiceSplitter | None) -> dict[str, str]:
     return {key: text for key, text in meta.items() if key in own or key.startswith(VERSION_PREFIX)}
 
 
-def with_meta(entry: EntryT, changes: Mapping[str, str | None]) -> EntryT:
+def with_meta[EntryT: (ServiceResolver, ServiceSplitter)](
+    entry: EntryT, changes: Mapping[str, str | None]
+) -> EntryT:
     """``entry`` with these keys in its ``Meta``. ``None`` removes a key."""
     merged = {**(entry.meta or {}), **changes}
     return replace(entry, meta={key: it for key, it in merged.items() if it is not None} or None)

@@ -5,8 +5,9 @@ Source: fields and their order as Consul 1.8.7 prints them; newer ones are marke
 
 from __future__ import annotations
 
+from typing import override
+
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.records import UNNAMED, DefaultName, Entry, GoDuration, Record, Uint32
 

@@ -70,5 +70,5 @@ class ApplicationProbe:
             (group,) = found["cluster"]["load_assignment"]["endpoints"]
             (only,) = group["lb_endpoints"]
             return is_refused(only["endpoint"]["address"])
-        except (KeyError, ValueError):  # it was removed, or is an operator's own cluster
+        except KeyError, ValueError:  # it was removed, or is an operator's own cluster
             return False

@@ -33,7 +33,7 @@ class Mirror:
             try:
                 load = partial(self._load, self._source)
                 self._files = FollowedFiles([self._source], load, on_error=self._report)
-            except (OSError, ValueError):  # empty, or being replaced since the command read it
+            except OSError, ValueError:  # empty, or being replaced since the command read it
                 return False
         if (content := self._files.current()) == self._written:
             return False

@@ -63,7 +63,7 @@ class SignedToken:
         algorithm = jwt.get_algorithm_by_name(self.algorithm)
         try:
             return algorithm.verify(self.signed, algorithm.prepare_key(key), self.signature)
-        except (jwt.PyJWTError, TypeError, ValueError):
+        except jwt.PyJWTError, TypeError, ValueError:
             return False  # a key for another algorithm
 
     def claims(self) -> dict[str, Any]:
@@ -119,7 +119,7 @@ def signing_key(jwk: Any) -> SigningKey | None:
         return None
     try:
         key = jwt.PyJWK(public).key
-    except (jwt.PyJWTError, KeyError, TypeError, ValueError):
+    except jwt.PyJWTError, KeyError, TypeError, ValueError:
         return None
     key_id = jwk.get("kid") or ""
     return (
@@ -160,6 +160,6 @@ def _secret(jwk: Any) -> bytes | None:
         return None
     try:
         key = jwt.PyJWK({"kty": "oct", "k": jwk["k"]}).key
-    except (jwt.PyJWTError, KeyError, TypeError, ValueError):
+    except jwt.PyJWTError, KeyError, TypeError, ValueError:
         return None
     return key if isinstance(key, bytes) and key else None

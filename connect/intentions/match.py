@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from .jwt_config import JWTRequirement
 from .path_patterns import Seen, possible_matches
@@ -48,9 +48,6 @@ class Rule(Protocol):
     @property
     def destination_ns(self) -> str:
         """The destination namespace, likewise."""
-
-
-RuleT = TypeVar("RuleT", bound=Rule)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +167,7 @@ def _width(name: str, namespace: str) -> int:
     return (name == WILDCARD) + (namespace == WILDCARD)
 
 
-def ordered(rules: Iterable[RuleT]) -> list[RuleT]:
+def ordered[RuleT: Rule](rules: Iterable[RuleT]) -> list[RuleT]:
     """``rules`` in evaluation order: by precedence, then source, then destination."""
     return sorted(rules, key=sort_key)
 
@@ -189,7 +186,7 @@ def _rank(rule: Rule) -> int:
     )
 
 
-def matching(
+def matching[RuleT: Rule](
     rules: Iterable[RuleT], *, by: str, name: str, namespace: str = DEFAULT_NS
 ) -> list[RuleT]:
     """The rules that apply to ``name`` as ``source`` or ``destination``, by precedence.
@@ -297,7 +294,7 @@ def _destination_width(rule: Rule) -> int:
     return _width(rule.destination, rule.destination_ns)
 
 
-def for_source(by_source: Mapping[str, Sequence[RuleT]], source: str) -> list[RuleT]:
+def for_source[RuleT: Rule](by_source: Mapping[str, Sequence[RuleT]], source: str) -> list[RuleT]:
     """The few rules of one entry, given by source, that :func:`decide` needs for ``source``.
 
     If none is for ``source``, any other one carries the entry's JWT requirement.

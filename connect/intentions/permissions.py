@@ -324,7 +324,7 @@ def compiled_pattern(expression: str) -> Callable[[str], object] | None:
     options.max_mem = MAX_PATTERN_BYTES
     try:
         match: Callable[[str], object] = re2.compile(expression, options).fullmatch
-    except (re2.error, UnicodeEncodeError):
+    except re2.error, UnicodeEncodeError:
         return None
     return match
 

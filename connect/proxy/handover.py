@@ -7,11 +7,9 @@ default. ``docs/reference/formats.md`` describes the protocol.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import msgspec
-
-T = TypeVar("T")
 
 VERSION: Final = 1
 ADMIN: Final = "admin"
@@ -76,6 +74,6 @@ def decode(packet: bytes) -> Message:
     return _decoder.decode(packet)
 
 
-def share_of(sockets: Sequence[T], worker: int, workers: int) -> Sequence[T]:
+def share_of[T](sockets: Sequence[T], worker: int, workers: int) -> Sequence[T]:
     """The sockets for one worker, such that each socket has a worker and each worker a socket."""
     return sockets[worker % len(sockets) :: workers] if sockets else ()

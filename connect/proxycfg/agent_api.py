@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
-from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
@@ -18,7 +18,6 @@ from lictor.error_codes import ErrorCode
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Clock
 
-T = TypeVar("T")
 Query: TypeAlias = Mapping[str, str]
 
 WAIT: Final = 60.0
@@ -86,7 +85,7 @@ class Reply(msgspec.Struct, frozen=True):
     default_policy: str = ""
     """Sent with intentions: ``allow`` or ``deny``. Consul and Lictor 0.6.0 omit it."""
 
-    def decode(self, shape: type[T]) -> T:
+    def decode[T](self, shape: type[T]) -> T:
         """Decode the body as ``shape``.
 
         Raises:

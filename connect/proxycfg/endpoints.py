@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.hosts import HOST_NAME

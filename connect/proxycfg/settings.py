@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from math import isfinite
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from msgspec.structs import asdict, replace
 
@@ -20,7 +20,6 @@ from lictor.registry.compat import durations
 from .agent_responses import ProxyDefaultsEntry, ProxySettings, ServiceDefaultsEntry
 
 Config: TypeAlias = Mapping[str, Any]
-R = TypeVar("R", bound=Record)
 
 WORDS: Final = re.compile("(?<=[a-z])(?=[A-Z0-9])")
 
@@ -62,7 +61,7 @@ def merged(*layers: ProxySettings) -> ProxySettings:
     )
 
 
-def _nearest(*layers: R) -> R:
+def _nearest[R: Record](*layers: R) -> R:
     """Each field from the first of ``layers`` that sets it."""
     values = {name: value for each in layers[::-1] for name, value in asdict(each).items() if value}
     return replace(layers[0], **values)
@@ -89,7 +88,7 @@ def number(config: Config, key: str, otherwise: float) -> float:
         return otherwise
     try:
         found = float(given)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return otherwise
     return max(0.0, found) if isfinite(found) else otherwise
 

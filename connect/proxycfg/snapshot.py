@@ -6,11 +6,10 @@ workers as MessagePack over a socket pair, and is never logged or stored: it hol
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import (

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar, cast, get_origin
+from typing import Any, Final, cast, get_origin
 
 from lictor import phrases
 from lictor.error_codes import DENIALS
@@ -21,8 +21,6 @@ from lictor.runtime.projection import Projection, project
 from .agent_api import Agent, AgentFailure, Question, Reply, watch
 from .agent_responses import ServiceEntry
 from .instances import InstanceWatch
-
-T = TypeVar("T")
 
 COALESCE: Final = 0.01
 """Seconds within which updates are coalesced into one pass."""
@@ -99,7 +97,7 @@ class WatchSet:
         self._used.clear()
         self.changed.clear()
 
-    def read(self, question: Question, shape: type[T]) -> T | None:
+    def read[T](self, question: Question, shape: type[T]) -> T | None:
         """The latest response to ``question``; ``None`` while there is none."""
 
         def decode(reply: Reply) -> T:
@@ -110,14 +108,14 @@ class WatchSet:
 
         return self.read_with(question, decode)
 
-    def entry(self, kind: str, name: str, shape: type[T]) -> list[T] | None:
+    def entry[T](self, kind: str, name: str, shape: type[T]) -> list[T] | None:
         """A config entry in a list, which is empty if it does not exist."""
         question = Question(f"/v1/config/{kind}/{name}", (("durations", "text"),), optional=True)
         return self.read_with(
             question, lambda reply: [] if reply.body == b"{}" else [reply.decode(shape)]
         )
 
-    def read_with(self, question: Question, decode: Callable[[Reply], T]) -> T | None:
+    def read_with[T](self, question: Question, decode: Callable[[Reply], T]) -> T | None:
         """:meth:`read` with a decoder, which may raise AgentFailure. A watch keeps its first."""
         self._used.add(question)
         if question not in self._tasks:
@@ -133,7 +131,7 @@ class WatchSet:
             self._projections[question] = LRUMap(MAX_PROJECTIONS)
         return self.responses.get(question)
 
-    def projected(
+    def projected[T](
         self,
         question: Question,
         convert: Callable[[ServiceEntry], T | None],

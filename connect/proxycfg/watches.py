@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -21,8 +21,6 @@ from .settings import merged
 from .snapshot import TRANSPARENT, Address
 from .spec import QUERY, ProxySpec, UpstreamSpec
 
-T = TypeVar("T")
-
 QUERY_INTERVAL: Final = 10.0
 """Seconds between executions of a prepared query, which cannot block."""
 QUERY_LIMIT: Final = "200"
@@ -36,13 +34,13 @@ class Reader(Protocol):
     failing: dict[Question, AgentFailure]
     """The watches that fail at present. Each keeps its last response."""
 
-    def read(self, question: Question, shape: type[T]) -> T | None:
+    def read[T](self, question: Question, shape: type[T]) -> T | None:
         """The latest response to ``question``; ``None`` while there is none."""
 
     def instances(self, question: Question) -> tuple[api.ServiceEntry, ...] | None:
         """:meth:`read` for a health query."""
 
-    def projected(
+    def projected[T](
         self,
         question: Question,
         convert: Callable[[api.ServiceEntry], T | None],

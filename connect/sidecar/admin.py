@@ -115,7 +115,7 @@ class AdminServer:
     def _accept(self, listener: socket.socket) -> None:
         try:
             self._requests.start(self._serve(listener.accept()[0]))
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         except OSError:  # too many files are open
             self._loop.remove_reader(listener)

@@ -6,8 +6,7 @@ import asyncio
 import os
 import socket
 from contextlib import ExitStack, suppress
-
-from typing_extensions import override
+from typing import override
 
 from lictor.connect.proxy.io.epoll import map_shared_memory, shared_memory
 from lictor.connect.proxy.io.shared_memory import SharedMemory

@@ -12,10 +12,9 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.client.errors import BadConnectionSettings
@@ -46,15 +45,13 @@ from .options import AgentAddress, Plan
 from .proxy import Proxy, log_agent_status
 from .workers import Workers
 
-P = TypeVar("P")
-
 
 def main() -> None:
     """Run a sidecar."""
     run_with_options(run_proxy, tuple[AgentAddress, Plan])
 
 
-def run_with_options(
+def run_with_options[P](
     run: Callable[[AgentAddress, P], int], shape: type[tuple[AgentAddress, P]]
 ) -> None:
     """Call ``run`` with the options in the descriptor that the first argument names, and exit."""

@@ -16,9 +16,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NoReturn
-
-from typing_extensions import override
+from typing import Final, NoReturn, override
 
 from lictor.connect.proxy.io.epoll import map_shared_memory, shared_memory
 from lictor.connect.proxy.parent.supervisor import Process

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Set
 from functools import partial
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeAlias
 
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
@@ -20,8 +20,6 @@ from .gateways import api, ingress, mesh, terminating
 from .gateways.watcher import Builder, GatewayWatcher
 from .local_agent import LocalAgent
 from .resource import Part
-
-S = TypeVar("S")
 
 FIRST_HOLD: Final = 10.0
 """Seconds for which the first snapshot waits for slow watches.
@@ -49,7 +47,7 @@ class Watcher(Protocol):
         """Watch until cancelled."""
 
 
-class SnapshotSource(Generic[S]):
+class SnapshotSource[S]:
     """A :class:`~.client.Source` that builds parts from the settled snapshots of a watcher."""
 
     def __init__(

@@ -7,10 +7,9 @@ own instances, in plaintext. Source: gRFC A27 to A29, A37 and A44.
 from __future__ import annotations
 
 from collections.abc import Iterator, Set
-from typing import Final
+from typing import Final, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import Chain

@@ -10,14 +10,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain, cycle, islice, permutations, repeat
 from random import Random
-from typing import Any, Final, TypeVar
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from lictor.dns.codec.records import Record
 from lictor.dns.codec.wire import answer_wire
-
-T = TypeVar("T")
 
 ORDERS_BYTES: Final = 64 * 1024
 """Size limit of all orders of one reply together."""
@@ -36,7 +32,7 @@ TURNS_BYTES: Final = 16 * (PREDRAWN + MAX_ORDERS)
 """Upper bound on the memory of those draws, excluding the replies."""
 
 
-def shuffled(items: Sequence[T], rng: Random) -> list[T]:
+def shuffled[T](items: Sequence[T], rng: Random) -> list[T]:
     """``items`` in a random order. Unlike ``Random.shuffle`` it runs no Python code per item."""
     draws = iter(memoryview(rng.randbytes(4 * len(items))).cast("I"))
     return sorted(items, key=partial(next, draws))
@@ -63,7 +59,7 @@ class _Permutation:
         return drawn[place]
 
 
-class _Rotation(Sequence[T]):
+class _Rotation[T](Sequence[T]):
     """``items`` in the order of ``permutation``, from its place ``start`` on and around."""
 
     def __init__(self, items: Sequence[T], permutation: _Permutation, start: int) -> None:
@@ -95,7 +91,7 @@ class Shuffler:
         self.turn = 0
         """How many orders were drawn."""
 
-    def order(self, items: Sequence[T]) -> Sequence[T]:
+    def order[T](self, items: Sequence[T]) -> Sequence[T]:
         """``items`` in the next order. A long one costs only as much as is iterated over."""
         size = len(items)
         if size < 2:

@@ -207,7 +207,7 @@ def parse_query(packet: bytes) -> Query | Rejected:
         if at != HEADER_SIZE + len(name):
             raise MalformedMessage("a question has no earlier name to point to")
         qtype, _ = _type_class.unpack_from(packet, at)
-    except (MalformedMessage, error):
+    except MalformedMessage, error:
         return _rejected(ident, flags & ~OPCODE, FORMERR)
     at += 4
     question = packet[HEADER_SIZE:at]

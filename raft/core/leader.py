@@ -175,7 +175,7 @@ class Leadership:
         if self._core.configuration.auto_leave and applied >= self.pending_change:
             try:
                 self.propose_change(ChangeSet())
-            except (Busy, NotLeader):
+            except Busy, NotLeader:
                 return  # retried after the next applied entry
 
     # -- replication ---------------------------------------------------------------------------

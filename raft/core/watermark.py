@@ -153,5 +153,5 @@ def changed(configuration: Configuration, entry: Entry) -> Configuration:
     """
     try:
         return apply_change_set(configuration, decode_change_set(entry.data))
-    except (InvalidChange, ValueError):
+    except InvalidChange, ValueError:
         return configuration

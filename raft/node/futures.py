@@ -12,15 +12,12 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count, repeat
-from typing import TypeVar
 
 from lictor.raft.core.raft import Core
 from lictor.raft.core.read_index import ReadState
 from lictor.raft.errors import NotLeader, RaftError
 from lictor.raft.membership import ChangeSet
 from lictor.raft.messages import Entry
-
-T = TypeVar("T")
 
 
 class Proposals:
@@ -243,7 +240,7 @@ class ApplyWaiters:
         self._waiting = []
 
 
-def _fail(future: asyncio.Future[T], error: BaseException) -> None:
+def _fail[T](future: asyncio.Future[T], error: BaseException) -> None:
     if not future.done():
         future.set_exception(error)
         future.exception()  # mark it retrieved: the caller may be gone

@@ -9,13 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeVar, TypeVarTuple, cast
-
-from typing_extensions import override
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
+from collections.abc import Callable, Coroutine
+from typing import Any, override
 
 RESOLUTION = 1e-8
 """Timers due within these seconds fire now. Below float precision, time would stop at 194 days."""
@@ -96,7 +91,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._ready.extend(self.held.pop(owner, []))
 
     @override
-    def run_in_executor(
+    def run_in_executor[*Ts, T](
         self, executor: Any, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Run ``func`` at once: a thread would make two runs differ."""
@@ -108,15 +103,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
             done.set_exception(error)
         return done
 
-    def _make_task(
+    def _make_task[T](
         self,
         loop: asyncio.AbstractEventLoop,
-        coroutine: Coroutine[Any, Any, T] | Generator[Any, None, T],
+        coroutine: Coroutine[Any, Any, T],
         context: contextvars.Context | None = None,
-        **options: Any,  # Python 3.14 also passes the name
+        **options: Any,
     ) -> asyncio.Task[T]:
-        native = cast("Coroutine[Any, Any, T]", coroutine)  # only Python 3.11 allows a generator
-        task = asyncio.Task(native, loop=loop, context=context, **options)
+        task = asyncio.Task(coroutine, loop=loop, context=context, **options)
         self._made += 1
         number = self._made
         owner = self.owner.get() if context is None else context.get(self.owner)

@@ -7,17 +7,13 @@ import contextvars
 import errno
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast, override
 from zlib import crc32
-
-from typing_extensions import override
 
 from lictor.runtime.interfaces import BoundListener, Listener
 
 from .links import Uplink
 from .streams import Pipe, SimulatedStream
-
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 SOCKET_BUFFER = 212_992
 """Bytes of datagrams buffered for a paused process; further ones are dropped.
@@ -293,7 +289,7 @@ class SimulatedNetwork:
         if self.listeners.get(port, (None, None))[1] is factory:
             del self.listeners[port]
 
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """Connect to ``host:port``."""
@@ -327,21 +323,21 @@ class SimulatedNetwork:
         near.begin()
         return near, protocol
 
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         """Receive datagrams on ``host:port``. ``shared`` is ignored: the port must be free."""
         transport, protocol = self._endpoint(factory, host, port, None)
         return BoundListener(transport.local, transport.close), transport, protocol
 
-    async def connect_datagrams(
+    async def connect_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int
     ) -> tuple[asyncio.DatagramTransport, ProtocolT]:
         """A datagram endpoint whose peer is ``host:port``."""
         remote = (LOOPBACK[0] if host in LOOPBACK else self.resolve(host), port)
         return self._endpoint(factory, self.address, 0, remote)
 
-    def _endpoint(
+    def _endpoint[ProtocolT: asyncio.BaseProtocol](
         self,
         factory: Callable[[], ProtocolT],
         host: str,

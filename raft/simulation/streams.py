@@ -11,10 +11,8 @@ import contextvars
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import Any, Protocol, cast
+from typing import Any, Protocol, cast, override
 from zlib import crc32
-
-from typing_extensions import override
 
 from .event_loop import RESOLUTION
 from .links import SEGMENT, Uplink

@@ -22,7 +22,7 @@ from math import inf
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, BinaryIO, NamedTuple, TypeVar
+from typing import Any, BinaryIO, NamedTuple
 
 from lictor.raft.errors import StorageError
 from lictor.raft.storage.memory import PLENTY_BYTES, DiskImage, MemoryStorage
@@ -31,8 +31,6 @@ from lictor.runtime.interfaces import Runtime
 from .event_loop import Stalled, VirtualLoop
 from .links import Uplink
 from .network import SimulatedNetwork, Wire
-
-T = TypeVar("T")
 
 EPOCH = 1_767_225_600.0
 """The wall clock when a world begins: 2026-01-01, midnight UTC."""
@@ -269,14 +267,14 @@ class SimulatedDisk:
         del path
         return self._check(0)
 
-    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``; calls run in the order made, and are synced when they complete."""
         done: asyncio.Future[T] = self._loop.create_future()
         self._queue.append(lambda: self._start(action, done))
         self._next()
         return done
 
-    async def run_aside(self, action: Callable[[], T]) -> T:
+    async def run_aside[T](self, action: Callable[[], T]) -> T:
         """Run ``action`` concurrently with :meth:`run`."""
         await asyncio.sleep(self._rng.uniform(*self.delay))
         return action()
@@ -286,7 +284,7 @@ class SimulatedDisk:
             self._busy = True
             self._queue.popleft()()
 
-    def _start(self, action: Callable[[], T], done: asyncio.Future[T]) -> None:
+    def _start[T](self, action: Callable[[], T], done: asyncio.Future[T]) -> None:
         error: BaseException | None = None
         result: T | None = None
         try:
@@ -373,7 +371,7 @@ class Host:
             resolve=world.addresses_of,
         )
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run ``work`` on this host; what it starts belongs to the host and dies with it."""
         return self._world.loop.create_task(work, context=self._context.copy())
 
@@ -517,7 +515,7 @@ class World:
             self.loop.call_later(late, wire.unrouted.discard, new, context=wire.context)
         return old
 
-    def run(self, work: Coroutine[Any, Any, T], *, limit: float = 3_600.0) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], *, limit: float = 3_600.0) -> T:
         """Let time pass until ``work`` is done, for at most ``limit`` seconds of virtual time.
 
         Raises:

@@ -25,7 +25,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -57,7 +56,6 @@ from .schema import DATABASE, PAGE_BYTES, ROWS_AT_ONCE, WAL
 from .snapshot_files import Encoder, SnapshotFiles
 from .watermark_files import WatermarkFiles
 
-T = TypeVar("T")
 log = structlog.get_logger("raft")
 
 WAL_LIMIT_BYTES = 8 * 1024 * 1024
@@ -83,7 +81,7 @@ def _error_class(error: sqlite3.Error | OSError) -> type[StorageError]:
     return DiskFull if code == sqlite3.SQLITE_FULL else StorageError
 
 
-def _transaction(action: Callable[[sqlite3.Connection], T]) -> Callable[[sqlite3.Connection], T]:
+def _transaction[T](action: Callable[[sqlite3.Connection], T]) -> Callable[[sqlite3.Connection], T]:
     """``action`` as one transaction."""
 
     def transaction(db: sqlite3.Connection) -> T:
@@ -398,7 +396,7 @@ class SqliteStorage:
         self._marks.close()
         self._commit.close()
 
-    def _guarded(self, action: Callable[[sqlite3.Connection], T]) -> T:
+    def _guarded[T](self, action: Callable[[sqlite3.Connection], T]) -> T:
         if self._connection is None or self._failed:
             raise StorageError("the storage is closed, or has failed before")
         try:

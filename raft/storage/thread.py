@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from lictor.runtime.interfaces import Disk
 
 from .interfaces import Storage
-
-T = TypeVar("T")
 
 
 class StorageThread:
@@ -19,10 +16,10 @@ class StorageThread:
         self._inline = storage.inline
         self._disk = disk
 
-    async def run(self, action: Callable[[], T]) -> T:
+    async def run[T](self, action: Callable[[], T]) -> T:
         """Run ``action``; calls run in the order made."""
         return action() if self._inline else await self._disk.run(action)
 
-    async def aside(self, action: Callable[[], T]) -> T:
+    async def aside[T](self, action: Callable[[], T]) -> T:
         """Run a long ``action`` on a second thread, concurrently with :meth:`run`."""
         return action() if self._inline else await self._disk.run_aside(action)

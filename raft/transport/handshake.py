@@ -33,10 +33,9 @@ import hmac
 import re
 from collections.abc import Callable, Container, Sequence
 from random import Random
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.raft.errors import RaftError
 from lictor.runtime.rejections import Reason

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeAlias
-
-from typing_extensions import override
+from typing import Final, TypeAlias, override
 
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close_gracefully
 from lictor.runtime.rejections import Reason

@@ -58,7 +58,7 @@ def without_credentials(value: Any, keeps: Callable[[Owner], bool] = lambda _: F
             if definitions.count(NO_DEFINITION) == len(definitions):
                 return value
         items = [without_credentials(item, keeps) for item in value]
-        return type(value)(items) if any(map(is_not, items, value)) else value
+        return type(value)(items) if any(map(is_not, items, value, strict=True)) else value
     kind: type = type(value)
     for name in _fields_with_checks(kind):
         field = getattr(value, name)

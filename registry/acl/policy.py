@@ -8,10 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.errors import Refused
 from lictor.registry.hcl import Blocks, MalformedHCL, parse, parse_json, put
@@ -140,7 +139,7 @@ def _plain_rules(text: str) -> tuple[Rule, ...]:
     """
     try:
         items = _PLAIN.decode(text)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return ()
     if msgspec.json.encode(items) != text.encode():  # a key was repeated, or is unknown
         return ()

@@ -17,10 +17,9 @@ from copy import copy
 from functools import cached_property
 from itertools import chain
 from sys import getsizeof
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from .policy import Access, Rule
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Iterable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from lictor.runtime.cache_budget import CacheBudget
 
@@ -21,11 +21,7 @@ class Resolved(Protocol):
         """The token's permissions."""
 
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V", bound=Resolved)
-
-
-class TokenCache(Generic[K, V]):
+class TokenCache[K: Hashable, V: Resolved]:
     """The entry that was put longest ago is evicted. What several tokens share counts once."""
 
     entry_bytes = 1800

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from os.path import commonprefix
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import batches
@@ -26,13 +26,11 @@ from .authorizer import Access, Authorizer
 from .check_credentials import may_see, without_credentials
 from .permissions import require, require_all, require_any
 
-S = TypeVar("S")
-
 KEY_ACCESS: Final[dict[str, Access]] = {"check-index": "read", "check-session": "read"}
 """The access that KV check verbs need. Reads are filtered; all other verbs need ``write``."""
 
 
-def denied(steps: Sequence[S], authorize: Callable[[S], None]) -> Settled | None:
+def denied[S](steps: Sequence[S], authorize: Callable[[S], None]) -> Settled | None:
     """The failed result if ``authorize`` denies any operation, otherwise ``None``."""
     errors = []
     for at, step in enumerate(steps):

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -39,10 +39,10 @@ from lictor.runtime.decoding import compiled
 
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 
-DefinitionT = TypeVar("DefinitionT", ServiceDefinition, CheckDefinition)
 
-
-def from_file(spec: dict[str, Any], shape: type[DefinitionT]) -> DefinitionT:
+def from_file[DefinitionT: (ServiceDefinition, CheckDefinition)](
+    spec: dict[str, Any], shape: type[DefinitionT]
+) -> DefinitionT:
     """Decode a definition from a configuration file, where durations are Go strings.
 
     Raises:

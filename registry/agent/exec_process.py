@@ -76,7 +76,7 @@ def _follow(command: Sequence[str], give: OnOutput) -> int:
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return NOT_STARTED
     with process:
         output = process.stdout
@@ -85,6 +85,6 @@ def _follow(command: Sequence[str], give: OnOutput) -> int:
             if had_output:
                 try:
                     give(data)
-                except (CancelledError, RuntimeError):  # the agent stops; the command goes on
+                except CancelledError, RuntimeError:  # the agent stops; the command goes on
                     had_output = False
     return max(process.returncode, KILLED)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast, override
 
 import msgspec
 import structlog
-from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
 from lictor.connect.traffic.telemetry import ProxyReport, StreamStatus

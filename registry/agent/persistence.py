@@ -21,7 +21,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from hashlib import md5
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -39,7 +38,6 @@ from .sync.removals import Entity, Removal
 
 log = structlog.get_logger("agent")
 
-FileT = TypeVar("FileT", bound=Record)
 
 CORRUPT_SUFFIX = ".corrupt"
 FILES_AT_ONCE = 8
@@ -249,7 +247,7 @@ class Persistence:
                 path, encode_json(content), mode=0o600
             )
 
-    def _load(self, directory: Path, shape: type[FileT]) -> Iterator[FileT]:
+    def _load[FileT: Record](self, directory: Path, shape: type[FileT]) -> Iterator[FileT]:
         for name in self._disk.names(directory):
             path = directory / name
             if len(name) != 32:  # temporary and corrupt files, and the state directory
@@ -257,7 +255,7 @@ class Persistence:
             try:
                 content = self._disk.read(path)
                 yield msgspec.json.decode(content, type=compiled(shape))
-            except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+            except (OSError, msgspec.DecodeError) as error:
                 log.warning("unreadable file renamed", path=str(path), error=str(error))
                 self._quarantine(path)
 

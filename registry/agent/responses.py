@@ -5,10 +5,9 @@ Source: fields and their order as Consul 1.8.7 returned them.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.records import ServiceFields, UpstreamDefinition, recast
 from lictor.registry.model.definitions import PROXY_KINDS, ProxyDefinition

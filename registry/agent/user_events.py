@@ -117,7 +117,7 @@ def decode(payload: bytes, *, ltime: int) -> UserEvent | None:
     try:
         sent = _decoder.decode(payload)
         UUID(sent.id)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return None
     if sent.version > VERSION:
         return None

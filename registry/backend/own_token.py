@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
-
-from typing_extensions import override
+from typing import Any, override
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
@@ -16,8 +14,6 @@ from lictor.registry.rpc.protocol import AuthenticatableCall
 
 from .servers import Servers
 from .token_scoped import TokenScopedBackend
-
-T = TypeVar("T")
 
 
 class OwnTokenBackend(TokenScopedBackend):
@@ -47,7 +43,7 @@ class OwnTokenBackend(TokenScopedBackend):
     async def execute(self, call: AuthenticatableCall, kind: Any = Any) -> Any:
         return await self._repeating(partial(super().execute, call, kind))
 
-    async def _repeating(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _repeating[T](self, call: Callable[[], Awaitable[T]]) -> T:
         secret = self._secret()
         try:
             return await call()

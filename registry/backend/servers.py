@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, Protocol
-
-from typing_extensions import override
+from typing import Any, Protocol, override
 
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands.base import Origin

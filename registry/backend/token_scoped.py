@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.acl_settings import ACLSettings

@@ -11,9 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final, cast
-
-from typing_extensions import override
+from typing import Any, Final, cast, override
 
 from lictor import phrases
 from lictor.registry.backend.interface import Backend
@@ -453,7 +451,7 @@ class RemoteServers(WriteAPI):
             outcome = await within(
                 self._clock, self._hold, self._callers.call(address, Status()), peer=address
             )
-        except (OSError, RegistryError):
+        except OSError, RegistryError:
             return  # its deny holds until it answers, or gossip finds it failed
         if isinstance(outcome, Returned):
             self._record_default(address, outcome)

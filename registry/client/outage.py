@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -14,8 +14,6 @@ from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import Status
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
-
-T = TypeVar("T")
 
 SEARCH_AFTER: Final = 1.0
 """Seconds without an answer after which all servers are called at once."""
@@ -68,7 +66,7 @@ class OutageDetector:
             self.reason = ""
             self._ended()
 
-    async def guard(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def guard[T](self, read: Callable[[], Awaitable[T]]) -> T:
         """The result of ``read``; raises ``NoServers`` as soon as an outage is known."""
         reason = self.reason
         if not reason:

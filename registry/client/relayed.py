@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final, Protocol, cast
-
-from typing_extensions import override
+from typing import Any, Final, Protocol, cast, override
 
 from lictor import phrases
 from lictor.registry.backend.interface import Backend

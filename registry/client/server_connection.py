@@ -406,7 +406,7 @@ class ServerConnection:
             try:
                 outcome = await self._callers.call(address, Status())
                 caller = await self._callers.connected(address)
-            except (OSError, RegistryError):
+            except OSError, RegistryError:
                 continue
             if attachment != self._attachment or self._contact <= MAX_LAG:
                 return

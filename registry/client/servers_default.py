@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Container, Coroutine
 from math import inf
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -19,7 +19,6 @@ from lictor.runtime.tasks import cancel_and_wait
 
 log = structlog.get_logger("client")
 
-T = TypeVar("T")
 
 FILE_NAME: Final = "servers-deny"
 """An empty file in the data directory, which exists while the servers deny by default."""
@@ -72,7 +71,7 @@ class ServersDefault:
         if self._ask is not None and not self._is_known:
             await self._ask()
 
-    async def unless_changed(self, reading: Coroutine[object, None, T]) -> T | None:
+    async def unless_changed[T](self, reading: Coroutine[object, None, T]) -> T | None:
         """The result of the blocking ``reading``; ``None`` if a change interrupts it."""
         if self._ask is None:
             return await reading

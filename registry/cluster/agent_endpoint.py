@@ -103,7 +103,7 @@ class AgentEndpoint:
             outcome = await within(
                 self._clock, TIMEOUT, self._pool.call(peer.address, call), peer=peer.node
             )
-        except (OSError, RegistryError):
+        except OSError, RegistryError:
             return (AgentReport(node=peer.node, state="unreachable"),)
         if not isinstance(outcome, Returned):
             return (AgentReport(node=peer.node, state="unreachable"),)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.raft.transport.handshake import OUTDATED
 from lictor.registry.config import AgentConfig

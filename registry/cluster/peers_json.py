@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
 import msgspec
 import structlog
-from typing_extensions import override
 
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration

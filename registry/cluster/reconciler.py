@@ -127,7 +127,7 @@ class Reconciler:
             except (Refused, InvalidRequest) as error:  # retried at the next full round
                 self._refused_since.setdefault(name, self._clock.now())
                 log.warning("member not reconciled", member=name, error=str(error))
-            except (RaftError, RegistryError):
+            except RaftError, RegistryError:
                 self._touched.add(name)
                 raise
         for name in list(self.gone):

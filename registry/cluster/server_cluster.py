@@ -10,12 +10,11 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Final, override
 
 import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
-from typing_extensions import override
 
 from lictor.raft.errors import HandingOver, NotLeader, RaftError
 from lictor.raft.transport.handshake import OUTDATED
@@ -438,7 +437,7 @@ class ServerCluster(Cluster):
                     next_look = 0.0
                     autopilot.reset()
                     reconciler.reset()
-            except (NotLeader, HandingOver):
+            except NotLeader, HandingOver:
                 log.debug("cluster maintenance left to the next leader")
             except (RaftError, RegistryError) as error:
                 log.warning("cluster maintenance failed", error=str(error))

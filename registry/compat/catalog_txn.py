@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
-T = TypeVar("T")
 Operation: TypeAlias = dict[str, Any]
 
 MAX_BYTES: Final = 256 << 10
 """Half of the default ``txn_max_req_len``."""
 
 
-def batches(
+def batches[T](
     changes: Iterable[T], operations_of: Callable[[T], Sequence[object]], max_operations: int
 ) -> Iterator[list[T]]:
     """``changes`` in order, in groups that fit a transaction. No change is split."""

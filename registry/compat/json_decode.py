@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from datetime import datetime
 from functools import cache
 from math import isinf
-from typing import Any, Final, NewType, TypeVar
+from typing import Any, Final, NewType
 
 import msgspec
 
@@ -26,8 +26,6 @@ from . import durations, json_fast, unsupported
 from .durations import Duration
 from .json_syntax import InvalidJson, Number, Object, UnknownField, Value, check_structure, parse
 from .struct_types import build, fields, is_optional, without_none, zero_factory
-
-T = TypeVar("T")
 
 LockDelay = NewType("LockDelay", int)
 """Nanoseconds, or seconds when below 1000: text with units or a number on the wire."""
@@ -87,7 +85,9 @@ def _expected(expected: str, value: Value) -> _Mismatch:
     return _Mismatch(f"expected {expected}, got {kinds.get(type(value), 'an array')}")
 
 
-def decode(body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: bool = False) -> T:
+def decode[T](
+    body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: bool = False
+) -> T:
     """Decodes the first JSON value of ``body`` as ``type_``, a msgspec struct.
 
     ``strict`` rejects unknown members unless the type overrides it. ``empty_is_null`` treats an
@@ -107,7 +107,7 @@ def decode(body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: b
     return decode_value(value, type_, strict=strict)
 
 
-def decode_value(value: Value, type_: type[T], *, strict: bool = True) -> T:
+def decode_value[T](value: Value, type_: type[T], *, strict: bool = True) -> T:
     """Converts a parsed ``value`` to a struct or a tuple of structs; raises like :func:`decode`."""
     hint = typing.cast("Hashable", type_)
     convert, zero = _converter(hint), zero_factory(hint)

@@ -53,7 +53,7 @@ def read(body: bytes, type_: Any) -> Any:
         return REFUSED
     try:
         return decoder.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return REFUSED
 
 

@@ -127,7 +127,7 @@ def _replaced(text: str) -> str:
     return "".join(_SURROGATE.sub("\N{REPLACEMENT CHARACTER}", part) for part in _slices(text))
 
 
-def _slices(whole: AnyStr) -> Iterator[AnyStr]:
+def _slices[AnyStr: (bytes, str)](whole: AnyStr) -> Iterator[AnyStr]:
     return (whole[start : start + _SLICE] for start in range(0, len(whole), _SLICE))
 
 

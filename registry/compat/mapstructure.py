@@ -12,7 +12,7 @@ import re
 import typing
 from collections.abc import Callable, Hashable, Mapping
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import FieldInfo
 
@@ -24,8 +24,6 @@ from .durations import InvalidDuration, format_ns, parse_ns
 from .error_text import problem_list
 from .strconv import boolean
 from .struct_types import build, fields, without_none, zero_factory
-
-T = TypeVar("T")
 
 MIN_INT64: Final = -(2**63)
 MAX_FLOAT32: Final = (2 - 2**-23) * 2.0**127
@@ -40,7 +38,7 @@ class Undecodable(InvalidRequest):
     """A document does not match its type; the message lists the problems."""
 
 
-def decode(
+def decode[T](
     document: Mapping[str, Any],
     type_: type[T],
     *,

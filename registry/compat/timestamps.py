@@ -12,6 +12,6 @@ def rfc3339(seconds: float) -> str:
     """``seconds`` since the Unix epoch; the number itself if its year is not from 1 to 9999."""
     try:
         moment = _EPOCH + timedelta(seconds=seconds)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return str(seconds)
     return moment.isoformat(timespec="seconds").removesuffix("+00:00") + "Z"

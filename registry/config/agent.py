@@ -1,10 +1,9 @@
 """The agent's top-level settings."""
 
 # Annotations are not postponed here: every start reads them, and would have to compile each one.
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple, override
 
 from msgspec import field
-from typing_extensions import override
 
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -19,8 +19,6 @@ from .keys import Section, fields
 from .legacy import lookup, put
 from .schema import ListOf
 from .templates import Interfaces, InvalidAddress
-
-SectionT = TypeVar("SectionT", bound=Section)
 
 DEV: Final[Mapping[str, object]] = {
     "bind_addr": "127.0.0.1",
@@ -141,7 +139,7 @@ def _fold_numbers(merged: dict[str, Any]) -> None:
         put(merged, "limits.rpc_rate", -1.0)
 
 
-def _section(
+def _section[SectionT: Section](
     section: type[SectionT], values: Mapping[str, Any], errors: list[str], prefix: str = ""
 ) -> SectionT:
     found: dict[str, Any] = {}

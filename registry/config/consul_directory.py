@@ -35,7 +35,7 @@ def shared_directory(data_dir: str, consul_data_dir: str, read: Callable[[Path],
     if not Path(normpath(data_dir)).is_relative_to(normpath(consul_data_dir)):
         try:
             read(Path(data_dir) / GOSSIP_LOG)  # it may be the same directory by another name
-        except (OSError, ValueError):  # the latter for an impossible path
+        except OSError, ValueError:  # the latter for an impossible path
             return ""
     return f'data_dir "{data_dir}" is in Consul\'s data directory; give Lictor its own -data-dir'
 
@@ -46,7 +46,7 @@ def refuse_consul_server_data(data_dir: str, disk: Disk) -> None:
     try:
         names = disk.names(raft)
         start = disk.read_start(raft / "raft.db", 20) if "raft.db" in names else b""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # `lictor validate` may run as another user; a start fails with the reason
     if start[16:] == BOLT_MAGIC or (not start and "wal" in names):
         raise InvalidConfig(

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from math import floor, inf
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -17,8 +17,6 @@ from lictor.registry.compat import durations
 from .agent import AgentConfig
 from .keys import Section, Setting, table
 from .legacy import lookup
-
-SectionT = TypeVar("SectionT", bound=Section)
 
 NUMERIC: Final = frozenset({"int", "unsigned", "float", "duration", "durations"})
 
@@ -114,7 +112,7 @@ def _usable(setting: Setting, value: float) -> float:
     return min(max(floor(value) if path in _WHOLE_SECONDS else value, least), most)
 
 
-def _replaced(section: SectionT, path: str, value: object) -> SectionT:
+def _replaced[SectionT: Section](section: SectionT, path: str, value: object) -> SectionT:
     name, _, rest = path.partition(".")
     inner = _replaced(getattr(section, name), rest, value) if rest else value
     return replace(section, **{name: inner})

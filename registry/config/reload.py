@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
 from .agent import AgentConfig
 from .keys import Section, fields
-
-SectionT = TypeVar("SectionT", bound=Section)
 
 
 class Reloaded(NamedTuple):
@@ -40,7 +38,7 @@ def reload(running: AgentConfig, read_again: AgentConfig) -> Reloaded:
     return Reloaded(config, tuple(applied), tuple(ignored))
 
 
-def _merge(
+def _merge[SectionT: Section](
     running: SectionT, desired: SectionT, applied: list[str], ignored: list[str], prefix: str = ""
 ) -> SectionT:
     taken: dict[str, object] = {}

@@ -1,10 +1,9 @@
 """The security sections of the configuration: ACLs, the mesh and TLS."""
 
 # Annotations are not postponed here: every start reads them, and would have to compile each one.
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, override
 
 from msgspec import field
-from typing_extensions import override
 
 from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Duration, Key, Section, Size, ignored, refused
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import combinations
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -40,7 +40,6 @@ from .mesh import tls_problems
 from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below, refuse, refuse_first
 from .routing import RETRY_ON, budget_problems
 
-E = TypeVar("E", APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)
 LISTENER_NAME: Final = re.compile(r"[A-Za-z0-9._-]{0,253}")
 METHODS: Final = ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE")
 HEADER_MATCHES: Final = ("exact", "prefix", "present", "regex", "suffix")
@@ -50,7 +49,9 @@ MIN_RSA_BITS: Final = 2048
 CURVES: Final = frozenset({"secp256r1", "secp384r1", "secp521r1"})
 
 
-def _checked(entry: E, problems: Iterator[str]) -> E:
+def _checked[E: (APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)](
+    entry: E, problems: Iterator[str]
+) -> E:
     if not entry.name:
         refuse("Name is required")
     refuse_first(problems)
@@ -295,7 +296,7 @@ def _pem_problems(entry: InlineCertificate) -> Iterator[str]:
         key = load_pem_private_key(
             entry.private_key.encode(), None, unsafe_skip_rsa_key_validation=True
         )
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         yield "PrivateKey is not an unencrypted PEM private key"
         return
     if key.public_key() != public:

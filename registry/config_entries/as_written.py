@@ -7,7 +7,7 @@ entries were given as empty. Format versions before 9 drop them. :mod:`.verbatim
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -17,10 +17,8 @@ from lictor.connect.records import DefaultName
 from lictor.registry.compat.struct_types import fields
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
-T = TypeVar("T")
 
-
-def bare(value: T) -> T:
+def bare[T](value: T) -> T:
     """``value``, an entry or a part of one, without these parts."""
     result: T = _bare(value)
     return result

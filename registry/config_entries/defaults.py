@@ -200,7 +200,7 @@ def log_problems(logs: AccessLogs) -> Iterator[str]:
     if logs.json_format:
         try:
             msgspec.json.decode(logs.json_format, type=dict[str, object])
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             yield "AccessLogs.JSONFormat is not a JSON object"
 
 

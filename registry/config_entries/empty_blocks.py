@@ -7,7 +7,7 @@ A resolver's empty ``Redirect`` or ``Failover`` entry is kept too, and refused, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -25,8 +25,6 @@ from lictor.connect.intentions.permissions import Permission
 
 from .as_written import bare
 from .bodies import IntentionsBody
-
-T = TypeVar("T")
 
 
 def _of_defaults(entry: ServiceDefaults) -> Iterable[str]:
@@ -61,7 +59,7 @@ UNSET_IF_EMPTY: Final[dict[type, Callable[[Any], Iterable[str]]]] = {
 """By struct, the fields in which an empty block would be refused."""
 
 
-def without_empty_blocks(value: T) -> T:
+def without_empty_blocks[T](value: T) -> T:
     """``value``, a decoded entry or a part of one, without the blocks of :data:`UNSET_IF_EMPTY`."""
     result: T = _pruned(value)
     return result

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 
@@ -13,8 +13,6 @@ from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.model.records import AnyConfigEntry
-
-E = TypeVar("E", bound=msgspec.Struct)
 
 LAST: Final = 1000
 """The write order of a kind that no other depends on."""
@@ -39,7 +37,7 @@ SERVICE_READ: Final = ReadRule(
 
 
 @dataclass(frozen=True, slots=True)
-class Kind(Generic[E]):
+class Kind[E: msgspec.Struct]:
     """One config entry kind. The ACL rules have no default, so none can be forgotten."""
 
     body: type[E]

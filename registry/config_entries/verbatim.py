@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, cast
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import IngressGateway, ProxyDefaults, ServiceDefaults
 from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
-
-E = TypeVar("E")
 
 AnyWithVerbatim: TypeAlias = (
     ServiceDefaults | ProxyDefaults | IngressGateway | APIGateway | HTTPRoute
@@ -29,7 +27,7 @@ ZEROS: Final[dict[re.Pattern[str], object]] = {
 """The fields whose zero is stored as unset, but is not nil in Go; by path, with that zero."""
 
 
-def with_verbatim(entry: E, written: object, zeros: Iterable[str]) -> E:
+def with_verbatim[E](entry: E, written: object, zeros: Iterable[str]) -> E:
     """``entry`` with what it lost of ``written``, in which the paths ``zeros`` had zero values."""
     if not isinstance(entry, AnyWithVerbatim):
         return entry
@@ -55,6 +53,6 @@ def verbatim_of(entry: object) -> dict[str, Any]:
     return getattr(entry, "verbatim", None) or {}
 
 
-def without_verbatim(entry: E) -> E:
+def without_verbatim[E](entry: E) -> E:
     """``entry``, which may be of any kind, without these values."""
     return cast("E", replace(cast("Any", entry), verbatim=None)) if verbatim_of(entry) else entry

@@ -7,7 +7,7 @@ Sans-IO: :func:`after_write` yields what it needs to read. The agent runs it for
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 from msgspec.structs import replace
 
@@ -33,8 +33,6 @@ from lictor.connect.traffic.telemetry import Edge, ProxyStatus
 from lictor.registry.compat import durations
 from lictor.registry.model.records import ServiceIntentions
 
-T = TypeVar("T")
-
 LOCAL_TIMEOUT_MS: Final = 15_000
 """The default of ``LocalRequestTimeoutMs``, which a ``grpc`` service does not have."""
 MAX_TIMEOUTS: Final = 64
@@ -59,7 +57,7 @@ class Read(NamedTuple):
         return INTENTIONS if self.kind is ServiceIntentions else KIND_OF[self.kind]
 
 
-Reading: TypeAlias = Generator[Read, Any, T]
+type Reading[T] = Generator[Read, Any, T]
 
 
 def before_write(kind: str, name: str) -> Read | None:
@@ -216,7 +214,7 @@ def _local_timeout_ms(own: ServiceDefaults | None, shared: dict[str, Any]) -> fl
         return own.local_request_timeout_ms
     try:
         return float(shared["local_request_timeout_ms"])
-    except (KeyError, OverflowError, TypeError, ValueError):
+    except KeyError, OverflowError, TypeError, ValueError:
         protocol = (own and own.protocol) or shared.get("protocol")
         return 0 if protocol == "grpc" else LOCAL_TIMEOUT_MS
 

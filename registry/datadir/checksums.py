@@ -15,13 +15,12 @@ import re
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 import structlog
 
 from lictor.runtime.interfaces import Disk, Replacement
 
-T = TypeVar("T")
 log = structlog.get_logger("agent")
 
 DIRECTORY: Final = "checksums"
@@ -119,11 +118,11 @@ class ChecksummedDisk:
         """Bytes that can still be written below ``path``."""
         return self._disk.free_bytes(path)
 
-    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action`` on the storage thread."""
         return self._disk.run(action)
 
-    async def run_aside(self, action: Callable[[], T]) -> T:
+    async def run_aside[T](self, action: Callable[[], T]) -> T:
         """Run ``action`` beside the storage thread."""
         return await self._disk.run_aside(action)
 

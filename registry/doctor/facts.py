@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias
 
 from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
@@ -29,8 +29,6 @@ from lictor.registry.model.records import (
 from lictor.registry.model.responses import CARoots
 from lictor.registry.model.rotation import RotationProgress
 
-T = TypeVar("T")
-
 Severity: TypeAlias = Literal["warning", "error"]
 
 
@@ -45,14 +43,14 @@ class Skipped(Exception):
     """A check cannot be made, or not be completed; the message says why."""
 
 
-def known(fact: T | Unknown) -> T:
+def known[T](fact: T | Unknown) -> T:
     """``fact``. Raises Skipped if it is unknown."""
     if isinstance(fact, Unknown):
         raise Skipped(fact.reason)
     return fact
 
 
-def each_known(facts: Iterable[T | Unknown]) -> Iterator[T]:
+def each_known[T](facts: Iterable[T | Unknown]) -> Iterator[T]:
     """The known ones of ``facts``. Raises Skipped after the last, if any is unknown."""
     reasons: dict[str, None] = {}
     for fact in facts:

@@ -10,12 +10,11 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Sized
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
-from typing_extensions import override
 
 from lictor.registry.limits.workers import Workers
 from lictor.registry.rpc.timeouts import within

@@ -11,7 +11,7 @@ selectors on another record type, call ``fields_of(AgentService, SERVICE_SELECTO
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -39,8 +39,6 @@ from .fields import (
 )
 from .parser import Malformed, parse
 
-Row = TypeVar("Row")
-
 PREFIX: Final = f"{phrases.INVALID_FILTER}: "
 """The prefix of every filter error."""
 
@@ -66,7 +64,7 @@ class InvalidFilter(Refused):
         self.is_malformed = is_malformed
 
 
-def apply_filter(rows: Iterable[Row], text: str, fields: Fields) -> list[Row]:
+def apply_filter[Row](rows: Iterable[Row], text: str, fields: Fields) -> list[Row]:
     """The rows that ``text`` selects, in order; all of them if it is empty.
 
     Raises:

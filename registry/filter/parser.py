@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from lictor.registry.compat.strconv import quoted, string_value
 from lictor.registry.limits import input_limits
@@ -29,8 +29,7 @@ MAX_DEPTH: Final = input_limits.FILTER_DEPTH.maximum
 Consul's time was seen to grow about fourfold with the fourth and the fifth parenthesis.
 """
 
-T = TypeVar("T")
-Read: TypeAlias = tuple[T, int] | None
+type Read[T] = tuple[T, int] | None
 """A rule's result and end offset; ``None`` if it does not match."""
 
 _BLANK: Final = re.compile(r"[ \t\r\n]*")

@@ -84,7 +84,7 @@ def apply_in_order(
         except RegistryError as error:
             tx.rollback()
             result = error.detached()
-        except (MemoryError, NewerFormat):
+        except MemoryError, NewerFormat:
             raise  # other servers may have applied it
         except Exception as error:
             tx.rollback()

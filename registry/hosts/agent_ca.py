@@ -179,7 +179,7 @@ def verify(public_key: bytes, signature: bytes, message: bytes) -> bool:
             key.verify(signature, message, padding.PKCS1v15(), hashes.SHA256())
         else:
             key.verify(signature, message, ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

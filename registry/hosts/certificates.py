@@ -168,7 +168,7 @@ def constraints_of(authority: bytes) -> list[str]:
     try:
         extensions = x509.load_pem_x509_certificate(authority).extensions
         found = extensions.get_extension_for_class(x509.NameConstraints)
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return []
     permitted = found.value.permitted_subtrees or ()
     return [each.value for each in permitted if isinstance(each, x509.DNSName)]
@@ -179,7 +179,7 @@ def expiry_under(authority: bytes, certificate: bytes) -> datetime | None:
     try:
         issued = x509.load_pem_x509_certificate(certificate)
         issued.verify_directly_issued_by(x509.load_pem_x509_certificate(authority))
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return None
     return issued.not_valid_after_utc
 

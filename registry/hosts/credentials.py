@@ -70,7 +70,7 @@ def read_credentials(data_dir: str, read: Callable[[Path], bytes]) -> Credential
     path = Path(data_dir) / FILE
     try:
         content = read(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     try:
         return msgspec.json.decode(content, type=Credentials)

@@ -6,10 +6,9 @@ import base64
 import hashlib
 import re
 from itertools import accumulate
-from typing import Final
+from typing import Final, override
 
 import msgspec
-from typing_extensions import override
 
 PREFIX: Final = "lictor-invite-1-"
 CHECKSUM_BYTES: Final = 4

@@ -5,10 +5,9 @@ They are MessagePack maps, so a new field needs only a default.
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.model.hosts import AgentRoot
 
@@ -26,7 +25,7 @@ class Challenge(Message, frozen=True, kw_only=True):
 
     nonce: bytes
     cross_signed: tuple[str, ...] = ()
-    """The rest of its chain, which ``ssl`` does not reveal before Python 3.13."""
+    """The rest of its chain: the cross-signed roots."""
 
 
 class Application(Message, frozen=True, kw_only=True):

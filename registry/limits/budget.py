@@ -15,11 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from math import inf
 from threading import local
-from typing import Any, Final, TypeVar
-
-from typing_extensions import override
-
-T = TypeVar("T")
+from typing import Any, Final, override
 
 LOOP_BUDGET: Final = 8_192
 """Units that one computation may spend on the event loop: 10 to 40 ms."""
@@ -102,7 +98,7 @@ def remaining() -> float:
     return inf if budget is None else budget.limit - budget.spent
 
 
-def offloaded(action: Callable[[], T], pause: Callable[[], None]) -> T:
+def offloaded[T](action: Callable[[], T], pause: Callable[[], None]) -> T:
     """Run ``action`` without a limit, calling ``pause`` between batches of its work."""
     with _Pauses(pause):
         return action()
@@ -113,7 +109,7 @@ def is_offloaded() -> bool:
     return type(_thread.budget) is _Pauses
 
 
-def batches(items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
     """``items`` in lists of ``size``, at one unit each."""
     remaining = iter(items)
     while batch := list(islice(remaining, size)):
@@ -121,12 +117,12 @@ def batches(items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
         yield batch
 
 
-def metered(items: Iterable[T]) -> Iterator[T]:
+def metered[T](items: Iterable[T]) -> Iterator[T]:
     """``items``, at one unit each. They are read one batch ahead."""
     return chain.from_iterable(batches(items))
 
 
-def popped(items: list[T], keep: int = 0) -> Iterator[T]:
+def popped[T](items: list[T], keep: int = 0) -> Iterator[T]:
     """Remove and yield all but the first ``keep`` of ``items``, last first, at one unit each.
 
     They are freed in batches: dropping a long list at once is one call into C.
@@ -139,7 +135,7 @@ def popped(items: list[T], keep: int = 0) -> Iterator[T]:
         yield from reversed(batch)
 
 
-def truncate(items: list[T], keep: int = 0) -> None:
+def truncate[T](items: list[T], keep: int = 0) -> None:
     """As ``del items[keep:]``, in batches."""
     while len(items) > keep + BATCH:
         del items[-BATCH:]
@@ -147,7 +143,7 @@ def truncate(items: list[T], keep: int = 0) -> None:
     del items[keep:]
 
 
-def ordered(items: Iterable[T], key: Callable[[T], Any] | None = None) -> list[T]:
+def ordered[T](items: Iterable[T], key: Callable[[T], Any] | None = None) -> list[T]:
     """As ``sorted``; a long list is sorted in batches, which are merged in batches."""
     listed: list[Any] = list(items)
     if len(listed) <= SORT_BATCH:

@@ -18,11 +18,9 @@ from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .input_limits import QUEUED_BODIES
-
-T = TypeVar("T")
 
 LONG_BACKLOG: Final = 512
 MAX_DELAY: Final = 10.0
@@ -33,7 +31,7 @@ MAX_IDLE_CALLERS: Final = 4096
 
 
 @dataclass(slots=True, eq=False)
-class Entry(Generic[T]):
+class Entry[T]:
     """One piece of waiting work."""
 
     caller: str
@@ -46,7 +44,7 @@ class Entry(Generic[T]):
 
 
 @dataclass(slots=True)
-class _Backlog(Generic[T]):
+class _Backlog[T]:
     rank: tuple[float, int, str]
     flows: OrderedDict[Hashable, OrderedDict[Entry[T], None]] = field(default_factory=OrderedDict)
     length: int = 0
@@ -57,7 +55,7 @@ class _Backlog(Generic[T]):
         return next(iter(next(iter(self.flows.values()))))
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """Waiting work by caller."""
 
     def __init__(self, max_bytes: int = QUEUED_BODIES.maximum) -> None:

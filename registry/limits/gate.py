@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, cast
-
-from typing_extensions import override
+from typing import Any, Final, cast, override
 
 from lictor.registry.errors import Overloaded
 from lictor.runtime.interfaces import Clock

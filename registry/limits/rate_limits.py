@@ -11,18 +11,15 @@ import math
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Final, Literal, NamedTuple, TypeAlias, override
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.registry import Collector
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.registry.errors import Overloaded, RegistryError
 from lictor.runtime.interfaces import Clock
-
-T = TypeVar("T")
 
 log = structlog.get_logger("agent")
 
@@ -169,7 +166,7 @@ def retry_after(error: RegistryError) -> int:
     return int(found[1]) if found else 1
 
 
-async def retry_overloaded(call: Callable[[], Awaitable[T]], clock: Clock, *, tries: int) -> T:
+async def retry_overloaded[T](call: Callable[[], Awaitable[T]], clock: Clock, *, tries: int) -> T:
     """The result of ``call``, tried again each second while it raises ``Overloaded``.
 
     Raises:

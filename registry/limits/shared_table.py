@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
-from typing import Generic, TypeVar
 
 from .shares import Owner, Shares
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
-
-class SharedTable(Generic[K, V]):
+class SharedTable[K: Hashable, V]:
     """A mapping whose capacity is divided by :class:`Shares`."""
 
     def __init__(self, capacity: int) -> None:
@@ -47,7 +43,7 @@ class SharedTable(Generic[K, V]):
         return keys
 
 
-class SharedGauges(Generic[K]):
+class SharedGauges[K: Hashable]:
     """The sums of the latest values from many reporters, of which ``capacity`` are kept."""
 
     def __init__(self, capacity: int) -> None:

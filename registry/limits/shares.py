@@ -7,11 +7,9 @@ that has the most, if that owner then still has at least as many as the newcomer
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sortedcontainers import SortedList
-
-K = TypeVar("K", bound=Hashable)
 
 
 class Owner(NamedTuple):
@@ -44,7 +42,7 @@ class _Counts:
         return self._ranked[-1][0] > self.of.get(name, 0) + 1
 
 
-class Shares(Generic[K]):
+class Shares[K: Hashable]:
     """The owners of a table's keys."""
 
     def __init__(self, capacity: int) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from lictor.registry.errors import Overloaded, Unavailable
@@ -28,8 +28,6 @@ from .budget import LOOP_BUDGET, Budget, OverBudget, offloaded, spent
 from .callers import Callers, Usage
 from .gate import Gate, Job, JobQueue, Slot
 from .input_limits import KIB, MIB
-
-T = TypeVar("T")
 
 CHEAP_UNITS: Final = 64
 """Work units up to which a computation runs at once, however busy the loop is."""
@@ -113,7 +111,7 @@ class Workers:
 
     # -- the event loop ---------------------------------------------------------------------------
 
-    def attempt(self, action: Callable[[], T], turn_of: Usage | None = None) -> T:
+    def attempt[T](self, action: Callable[[], T], turn_of: Usage | None = None) -> T:
         """The result of ``action``, now. ``turn_of`` is set by :meth:`in_turn`.
 
         Raises:
@@ -135,7 +133,7 @@ class Workers:
                 least = min(budget.spent, LOOP_BUDGET) * UNIT_SECONDS
                 self._charge(turn_of or self.callers.current(), max(self._now() - began, least))
 
-    def in_turn(self, action: Callable[[], T], stage: str = "evaluate") -> asyncio.Future[T]:
+    def in_turn[T](self, action: Callable[[], T], stage: str = "evaluate") -> asyncio.Future[T]:
         """The result of ``action``, in the caller's turn.
 
         If it raises ``OverBudget``, it has kept its progress, and goes on in the next turn.
@@ -151,7 +149,7 @@ class Workers:
         self._charge(usage, units * UNIT_SECONDS)
         return None
 
-    def timed(self, action: Callable[[], T], *, later_units: int = 0) -> T | Job:
+    def timed[T](self, action: Callable[[], T], *, later_units: int = 0) -> T | Job:
         """Run ``action``, which cannot be aborted: now, or else as a job in the caller's turn.
 
         ``later_units`` is an estimate of the work that it leaves to a task.
@@ -198,7 +196,7 @@ class Workers:
 
     # -- threads ----------------------------------------------------------------------------------
 
-    async def run(self, action: Callable[[], T], *, shared: Hashable = None) -> T:
+    async def run[T](self, action: Callable[[], T], *, shared: Hashable = None) -> T:
         """The result of ``action``, from the loop or a thread.
 
         Long actions with the same ``shared`` run one at a time, so that the first can fill a cache
@@ -226,14 +224,14 @@ class Workers:
                     results = if_short()
                 return results[0] if results else await self.offload(slot, action)
 
-    async def run_after_write(self, action: Callable[[], T]) -> T:
+    async def run_after_write[T](self, action: Callable[[], T]) -> T:
         """:meth:`run`, for a result of a write. ``Overloaded`` would say that nothing was done."""
         try:
             return await self.run(action)
         except Overloaded as error:
             raise Unavailable(f"it was executed, but the result is lost: {error}") from None
 
-    async def offload(self, slot: Slot, action: Callable[[], T]) -> T:
+    async def offload[T](self, slot: Slot, action: Callable[[], T]) -> T:
         """The result of ``action``, from the thread that ``slot`` stands for."""
         began, units = self._now(), 0
 
@@ -248,7 +246,7 @@ class Workers:
         finally:
             slot.usage.seconds += max(self._now() - began, units * UNIT_SECONDS)
 
-    async def run_whole(self, action: Callable[[], T], *, size_bytes: int) -> T:
+    async def run_whole[T](self, action: Callable[[], T], *, size_bytes: int) -> T:
         """The result of ``action``, which does not report its work, from a thread.
 
         ``size_bytes`` is what it holds while it waits.

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.registry.compat import error_text
 from lictor.runtime.interfaces import Listener, Runtime

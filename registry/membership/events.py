@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from enum import Enum, IntEnum
-from typing import TypeAlias
+from typing import TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from .addresses import Address
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor.registry.compat.error_text import problem_list
 from lictor.runtime.interfaces import Clock, Runtime
@@ -17,13 +17,11 @@ from .errors import InvalidAddress, JoinFailed, MembershipError
 from .join_errors import join_error, resolve_error
 from .serf.core import Serf
 
-T = TypeVar("T")
-
 JOIN_HEAD_START: Final = 0.25
 """Seconds that a join waits for one address before it also tries the next."""
 
 
-async def in_turn(attempts: Iterable[Coroutine[Any, Any, T]], clock: Clock) -> list[T]:
+async def in_turn[T](attempts: Iterable[Coroutine[Any, Any, T]], clock: Clock) -> list[T]:
     """Start ``attempts`` one after another, and return all their results.
 
     An attempt that takes longer than :data:`JOIN_HEAD_START` continues beside the next attempt.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import override
 
 from prometheus_client import CollectorRegistry, Counter, Gauge
 from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.registry import Collector
-from typing_extensions import override
 
 from lictor.runtime.histogram import Buckets
 from lictor.runtime.histogram_family import FineHistogram

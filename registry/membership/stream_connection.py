@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import cast
-
-from typing_extensions import override
+from typing import cast, override
 
 from lictor.runtime.logs.path_failures import NoAnswer
 from lictor.runtime.work_queue import Steps, WorkQueue

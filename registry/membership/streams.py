@@ -244,7 +244,7 @@ class _PlainReader:
                 return message
         raise MalformedMessage("cut off", "a stream")
 
-    def _next(self, kind: type[wire.StructT]) -> wire.StructT:
+    def _next[StructT: msgspec.Struct](self, kind: type[StructT]) -> StructT:
         value = self._unpacker.unpack()
         self._value_start = self._unpacker.tell()
         return wire.build(kind, value)

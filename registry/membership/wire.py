@@ -12,14 +12,13 @@ import types
 import typing
 from collections.abc import Callable
 from functools import cache
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgpack
 import msgspec
 
 from .errors import MalformedMessage
 
-StructT = TypeVar("StructT", bound=msgspec.Struct)
 Read = Callable[[Any], Any]
 
 UInt8 = Annotated[int, 8]
@@ -45,7 +44,7 @@ def pack(value: msgspec.Struct | typing.Sequence[Any] | typing.Mapping[str, Any]
     return bytes(_packer.pack(_plain(value)))
 
 
-def unpack(kind: type[StructT], content: bytes) -> StructT:
+def unpack[StructT: msgspec.Struct](kind: type[StructT], content: bytes) -> StructT:
     """Decode ``content`` as exactly one ``kind``, or raise MalformedMessage."""
     return build(kind, parse(content))
 
@@ -124,7 +123,7 @@ class Cursor:
                 raise MalformedMessage("not msgpack", type(error).__name__) from error
 
 
-def build(kind: type[StructT], value: Any) -> StructT:
+def build[StructT: msgspec.Struct](kind: type[StructT], value: Any) -> StructT:
     """Convert a parsed ``value`` to ``kind``, with defaults, or raise MalformedMessage."""
     try:
         return typing.cast("StructT", _reader(kind)(value))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -16,8 +16,6 @@ from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 
 from .connections import ServerPool, tls_context
-
-T = TypeVar("T")
 
 TIMEOUT: Final = 30.0
 WATCH_WAIT: Final = 30
@@ -168,7 +166,7 @@ class ConsulClient:
             await self.guard(target, response)
         return response
 
-    async def read_json(self, target: str, kind: type[T]) -> T:
+    async def read_json[T](self, target: str, kind: type[T]) -> T:
         """:meth:`read`, decoded on the loop: only for short responses."""
         return decode_response(target, await self.read(target), kind)
 
@@ -256,11 +254,11 @@ def _unreachable(problems: str, *, was_sent: bool) -> ConsulUnreachable:
     return error
 
 
-def decode_response(target: str, response: Response, kind: type[T]) -> T:
+def decode_response[T](target: str, response: Response, kind: type[T]) -> T:
     """The JSON of ``response`` as a ``kind``. Raises ``ConsulRefused``."""
     try:
         return msgspec.json.decode(response.body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise refusal_of(target, response, f"unexpected response: {error}") from error
 
 

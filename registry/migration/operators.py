@@ -76,6 +76,6 @@ async def _is_rebuilt(context: Context, offered: ConsulAccess | None) -> bool:
     try:
         with closing(ConsulClient(context.runtime, access)) as consul:
             now = await read_fingerprint(consul, has_acls=True)
-    except (ConsulUnreachable, ConsulRefused):  # without evidence, the denial stands
+    except ConsulUnreachable, ConsulRefused:  # without evidence, the denial stands
         return False
     return known is not None and known.origin != now.origin

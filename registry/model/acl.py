@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from .records import Record
 

@@ -172,7 +172,7 @@ def _unsealed(line: bytes) -> tuple[AuditRecord, str] | None:
         return None
     try:
         return _decode(body), digest
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -228,7 +228,7 @@ def _check_end(line: bytes, found: ExportEnd, gaps: list[tuple[int, BrokenChain]
         return
     try:
         end = msgspec.json.decode(line[len(_END_START) : -1], type=ExportEnd)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         end = found
     for after, error in gaps:
         if after > end.complete_from:

@@ -10,11 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-T = TypeVar("T")
 
 
 class Additions(msgspec.Struct, frozen=True):
@@ -221,7 +219,7 @@ class NeedsUpgrade(Exception):
         self.since = since
 
 
-def for_version(value: T, version: int) -> T:
+def for_version[T](value: T, version: int) -> T:
     """``value`` without the optional fields that format ``version`` lacks.
 
     Raises:

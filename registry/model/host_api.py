@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from .hosts import AgentRoot, RemovedKey
 from .records import Record

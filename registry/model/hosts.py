@@ -8,11 +8,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from random import Random
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, override
 from uuid import UUID
 
 import msgspec
-from typing_extensions import override
 
 from .acl import is_identity_name
 from .records import Record

@@ -12,10 +12,9 @@ Source: field order and spelling of Consul 1.8's catalog objects, as observed on
 from __future__ import annotations
 
 import re
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.discovery.config_entries import AccessLogs as AccessLogs
 from lictor.connect.discovery.config_entries import AnyEntry

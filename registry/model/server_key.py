@@ -12,10 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from hashlib import sha256
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 import msgspec
-from typing_extensions import override
 
 NO_SECRET: Final = ""
 

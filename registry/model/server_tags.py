@@ -123,7 +123,7 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         port, raft_id = int(tags["port"]), int(tags[RAFT_ID])
         expect, format_version = int(tags.get("expect", "0")), int(tags.get(FORMAT, "2"))
         host_generation = int(tags.get(HOST_GENERATION, "0"))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     if not 0 < port < 65536 or not 0 < raft_id < 1 << 63 or expect < 0:
         return None

@@ -50,7 +50,7 @@ def decode_status(value: bytes | None) -> SyncStatus | None:
         return None
     try:
         status = msgspec.json.decode(value, type=SyncStatus)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return status if 0 <= status.stopped_at < 1 << 35 else None
 

@@ -9,10 +9,9 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, Final, Protocol
-
-from typing_extensions import override
+from typing import Any, Final, Protocol, override
 
 from lictor.registry.compat.encoding import encode_json, pack, units_of, unpack
 from lictor.registry.compat.streaming import packed_size

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias, TypeVar, get_type_hints
+from typing import Any, Final, TypeAlias, get_type_hints
 
 from lictor.registry.acl.check_credentials import holds_checks, may_see, without_credentials
 from lictor.registry.filter import Fields
@@ -17,8 +17,6 @@ from lictor.registry.state.view import View
 
 from .acl_filter import ACLFilter, Caller, public
 from .row_source import RowSource
-
-Handler = TypeVar("Handler", bound=Callable[..., object])
 
 Matches: TypeAlias = Callable[[Any], bool] | None
 """A compiled ``?filter=`` expression, if the request has one."""
@@ -59,7 +57,7 @@ class Query:
 QUERIES: Final[dict[type[Question], Query]] = {}
 
 
-def query(
+def query[Handler: Callable[..., object]](
     *,
     acl: ACLFilter | During,
     filter: Fields | None = None,  # noqa: A002 - the name of the HTTP parameter

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Callable, Container
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from lictor.registry.limits.budget import spend
 from lictor.registry.model.records import AnyConfigEntry
 
 from .acl_filter import HIDDEN
-
-T = TypeVar("T")
 
 _PEM_KEY: Final = "PRIVATE KEY-----"
 _WORDS: Final = "authorization|cookie|token|secret|passw|credential|(?:api|access|private).?key"
@@ -38,7 +36,7 @@ _COMPARED: Final = frozenset({"value", "exact", "prefix", "suffix", "contains", 
 """The fields that hold the value of the header or parameter in the field ``name``."""
 
 
-def past_entry(entry: T, live: AnyConfigEntry | None, reader: Authorizer) -> T:
+def past_entry[T](entry: T, live: AnyConfigEntry | None, reader: Authorizer) -> T:
     """A past ``entry`` without the secrets that ``live`` lacks and ``reader`` may not have.
 
     Keys need ``acl:write``, as the secrets of tokens do; an entry with a hidden key is invalid.

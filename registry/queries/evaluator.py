@@ -101,7 +101,7 @@ class Evaluator:
             if not watched and (answer := self._answers.look_up(question)) is not None:
                 return answer
             return self._find(question, watched=watched)
-        except (Unresolved, ReadElsewhere):
+        except Unresolved, ReadElsewhere:
             return None
 
     def _find(self, question: Question, *, watched: bool) -> Answer | None:

@@ -75,7 +75,7 @@ async def is_confirmed_loss(before: Answer, after: Answer, read: Read | None) ->
         return True
     try:
         permissions = await read(replace(after.question, question=ReadRights()))
-    except (NoLeader, Overloaded, Unavailable):
+    except NoLeader, Overloaded, Unavailable:
         return False  # the caller gets the shorter list at once
     return permissions.index > before.index
 

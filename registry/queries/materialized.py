@@ -16,9 +16,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from heapq import heapify, heappop
 from itertools import islice
-from typing import Any, Final, TypeAlias
-
-from typing_extensions import override
+from typing import Any, Final, TypeAlias, override
 
 from lictor.registry.acl.check_credentials import Owner, owners_in
 from lictor.registry.compat.encoding import units_of

@@ -13,13 +13,14 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.check_credentials import Owner, may_see, without_credentials
+from lictor.registry.acl.rule_tables import ReadableNames
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, metered, remaining, spend
 from lictor.registry.limits.workers import CHEAP_UNITS
@@ -66,7 +67,7 @@ DECLINED_FOR: Final = 1024
 FEW_SERVICES: Final = 16
 """Up to this many service names in a result are each checked against a token's rules."""
 
-Scope: TypeAlias = tuple[tuple[Resource, Container[str]], ...]
+Scope: TypeAlias = tuple[tuple[Resource, ReadableNames | frozenset[str]], ...]
 """The readable names of each resource of which some may be hidden."""
 
 
@@ -397,7 +398,7 @@ def _declinable(plan: Plan, chain: list[Materialized]) -> Question:
 
 def _scope(result: Result, authorizer: Authorizer) -> Scope:
     """What limits the rows that ``authorizer`` may read; empty if it may read all of them."""
-    scope: list[tuple[Resource, Container[str]]] = []
+    scope: list[tuple[Resource, ReadableNames | frozenset[str]]] = []
     for resource in result.source.guard.names:
         readable = authorizer.readable(resource)
         if readable.has_all(result.source.prefix):

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from typing import Any, cast
-
-from typing_extensions import override
+from typing import Any, cast, override
 
 from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.registry.model.questions.base import Question

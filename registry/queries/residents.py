@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Container
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 REVIEWED: Final = 4
 """Watched entries that each :meth:`Residents.trim` looks at again; more than one read adds."""
 
 
-class Residents(Generic[T]):
+class Residents[T]:
     """Entries with their sizes. The least recently used one is evicted, unless it is watched.
 
     A watched one is set aside when its turn comes, and then counts against no bound: otherwise many

@@ -15,10 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
 from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.compat.encoding import encode_json, units_of
 from lictor.registry.limits.budget import spend

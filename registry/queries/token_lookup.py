@@ -6,7 +6,7 @@ resolves the secret, and evaluates again.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -21,8 +21,6 @@ from lictor.registry.state.view import View
 
 NOT_FOUND: Final = phrases.ACL_NOT_FOUND
 """Source: Consul."""
-
-LinkedT = TypeVar("LinkedT", ACLPolicy, ACLRole)
 
 
 class Unresolved(MustWait):
@@ -64,7 +62,7 @@ class Found(NamedTuple):
         sent = self.remote.resolved.roles if self.remote else ()
         return self._newest(view, view.state.roles, id_, sent)
 
-    def _newest(
+    def _newest[LinkedT: (ACLPolicy, ACLRole)](
         self, view: View, table: Table[LinkedT], id_: str, sent: tuple[LinkedT, ...]
     ) -> LinkedT | None:
         """The record that was ``sent``, until replication has passed it and may have deleted it."""

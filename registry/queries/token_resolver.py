@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.acl.authorizer import (
     MANAGEMENT_RULES,

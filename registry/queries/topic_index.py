@@ -5,14 +5,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
-from typing import Generic, TypeVar
 
 from lictor.registry.state.table import Topic
 
-T = TypeVar("T")
 
-
-class TopicIndex(Generic[T]):
+class TopicIndex[T]:
     """The dependents of each topic, in the order in which they were added."""
 
     def __init__(self) -> None:

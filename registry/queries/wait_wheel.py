@@ -12,9 +12,7 @@ import asyncio
 from collections import deque
 from heapq import heappop, heappush
 from math import ceil, inf
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from lictor.runtime.interfaces import Clock
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeAlias
-
-from typing_extensions import override
+from typing import Final, TypeAlias, override
 
 from lictor.raft.transport.frames import Refused, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected

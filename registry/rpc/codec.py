@@ -94,7 +94,7 @@ _TAGS: Final[dict[type, str]] = {
 }
 
 
-_UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_UNREADABLE: Final = (msgspec.DecodeError, RecursionError)
 """What msgspec raises for malformed input."""
 
 

@@ -6,9 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeAlias, TypeVar, cast
-
-from typing_extensions import override
+from typing import Final, TypeAlias, cast, override
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -50,8 +48,6 @@ from .protocol import (
 from .result_receiver import IncomingResult, ResultMemory
 from .versions import is_known
 
-T = TypeVar("T")
-
 _Waiter: TypeAlias = asyncio.Future[Outcome] | Callable[[Outcome | None], None]
 
 MAX_CALLS: Final = 4096
@@ -88,7 +84,7 @@ class Framed(ProgressProtocol, ABC):
     """Maximum frame size after the handshake, in bytes."""
 
     _loop: asyncio.AbstractEventLoop
-    """Known once connected. Before Python 3.12, each lookup of it is a system call."""
+    """Known once connected."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
@@ -139,7 +135,7 @@ class Framed(ProgressProtocol, ABC):
             self.transport.abort()
 
 
-class _BegunCall(Abandonable[T]):
+class _BegunCall[T](Abandonable[T]):
     """The result of a call. Abandoning it makes the server drop the call."""
 
     __slots__ = ("call_id", "caller")
@@ -252,7 +248,7 @@ class Caller(Framed):
         done: asyncio.Future[Outcome] = self._loop.create_future()
         return self._begin(call, done), done
 
-    def begin_with(
+    def begin_with[T](
         self, call: Call, settle: Callable[[asyncio.Future[T], Outcome | None], None]
     ) -> Abandonable[T]:
         """As :meth:`begin`, with a future that ``settle`` completes from the outcome.

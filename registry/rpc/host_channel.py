@@ -15,12 +15,11 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, TypeAlias, cast, override
 
 import msgspec
 import structlog
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.error_codes import parse_code
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
@@ -196,7 +195,7 @@ class HostConnection(_Frames):
         try:
             frame = await self.receive(REPLY_TIMEOUT)
             proven = verify_proof(frame, agent_ca.inspect(own).public_key, self._nonce)
-        except (OSError, ValueError, RecursionError):
+        except OSError, ValueError, RecursionError:
             arrival.refuse(Reason.MALFORMED, "no proof of a host's key")
             return
         reply = await reply_to(proven._replace(source=arrival.source), self._answer)

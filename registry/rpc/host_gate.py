@@ -285,6 +285,6 @@ def _key_id_of(certificate: bytes) -> str:
 
     try:
         key = x509.load_der_x509_certificate(certificate).public_key()
-    except (ValueError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm):
+    except ValueError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm:
         return key_id(certificate)
     return key_id(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))

@@ -12,9 +12,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Final, Protocol, TypeAlias, cast
-
-from typing_extensions import override
+from typing import Final, Protocol, TypeAlias, cast, override
 
 from lictor.raft.transport.frames import FIRST_BYTE, HANDSHAKE_FRAME_LIMIT, Refused, control_frame
 from lictor.raft.transport.handshake import Rejected

@@ -174,7 +174,7 @@ class ConnectionPool:
             return caller
         try:
             return await shield(self._connecting(address))
-        except (TimeoutError, _HandshakeTimeout):
+        except TimeoutError, _HandshakeTimeout:
             if caller is None or not caller.is_open:
                 raise
             return caller  # retired, but it works while the server is too busy for a handshake

@@ -5,10 +5,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias, Union, get_args
+from typing import Any, Final, TypeAlias, Union, get_args, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.model.commands.base import Origin

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import override
 
-from typing_extensions import override
-
-from lictor.runtime.interfaces import Clock, Network, ProtocolT
+from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.tls import Outgoing, SecuredNetwork
 
 from .host_gate import HostGate
@@ -30,7 +29,7 @@ class RecordedNetwork(SecuredNetwork):
         self._datacenter = datacenter
 
     @override
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         stream, protocol = await super().connect_stream(factory, host, port, timeout=timeout)

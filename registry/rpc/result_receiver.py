@@ -94,7 +94,7 @@ class IncomingResult:
         async def allocate() -> None:
             try:
                 self._buffer = await memory.allocate(size_bytes)
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 fail(failed(Unavailable(f"this agent has no memory for {size_bytes} bytes")))
             else:
                 accept()

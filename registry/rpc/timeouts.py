@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TypeVar
 
 from lictor.registry.errors import Unavailable
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
-T = TypeVar("T")
 
-
-async def within(
+async def within[T](
     clock: Clock,
     seconds: float,
     call: Coroutine[object, None, T],

@@ -14,11 +14,10 @@ import ssl
 import warnings
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 import structlog
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.raft.transport.stream import Stream
 from lictor.registry.compat.cipher_suites import SUITES

@@ -60,7 +60,7 @@ def still_trusted(peer: bytes | None, then: bytes | None, now: bytes | None) -> 
         anchors, leaf = _certificates(now), x509.load_der_x509_certificate(peer)
         if leaf in anchors or _certificates(then) <= anchors:
             return True
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return False
     for anchor in anchors:
         with suppress(

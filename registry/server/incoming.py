@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import Protocol, override
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -190,7 +189,7 @@ class IncomingRPC:
                 encode = partial(returned_in_parts, result)
                 return await self._server.evaluator.workers.run_after_write(encode)
             return returned(result)
-        except (NotLeader, HandingOver):
+        except NotLeader, HandingOver:
             return Redirect(self._server.leader_address)
         except RegistryError as error:
             return failed(error)

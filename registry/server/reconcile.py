@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 
 from lictor import phrases
@@ -20,8 +18,6 @@ from lictor.registry.model.records import (
     bare_service,
 )
 from lictor.registry.state.store import State
-
-RecordT = TypeVar("RecordT", NodeService, HealthCheck)
 
 SERVER_SERVICE = "consul"
 """The service that every server is registered as. Clients find servers by this name."""
@@ -207,5 +203,5 @@ def is_registered(member: Member, state: State) -> bool:
     return check is not None and _unstamped(check) == desired.checks[0]
 
 
-def _unstamped(record: RecordT) -> RecordT:
+def _unstamped[RecordT: (NodeService, HealthCheck)](record: RecordT) -> RecordT:
     return msgspec.structs.replace(record, create_index=0, modify_index=0)

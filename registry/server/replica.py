@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from lictor import phrases
 from lictor.raft.errors import (
@@ -51,8 +51,6 @@ from lictor.runtime.interfaces import Runtime
 from .format_gate import in_cluster_format, supported_format
 from .quota import StateQuota
 from .write_timings import WriteTimings
-
-T = TypeVar("T")
 
 ProposalHook: TypeAlias = Callable[[State, AnyCommand, asyncio.Future[object]], None]
 """Sees each proposed command with the future of its result."""
@@ -151,7 +149,7 @@ class Replica:
             entry = encode(Entry(self._time, origin, admitted.command))
         try:
             applied = self.node.propose(entry)
-        except (NotLeader, HandingOver):
+        except NotLeader, HandingOver:
             return None
         except Busy as error:
             raise REFUSALS.get(type(error), Overloaded)(str(error)) from error
@@ -227,7 +225,7 @@ class Replica:
         first = await self.evaluator.read(question, watched=bool(index) or mode == "stale")
         return await self._blocking.run(first, index, wait, current)
 
-    async def compute(self, function: Callable[[State], T]) -> T:
+    async def compute[T](self, function: Callable[[State], T]) -> T:
         """``function`` of the current state; it runs in a thread if it takes long."""
         fork = self.machine.state.fork()
         try:

@@ -16,9 +16,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, cast
-
-from typing_extensions import override
+from typing import Any, Final, Protocol, cast, override
 
 from lictor import phrases
 from lictor.raft.errors import FarBehind, HandingOver, NotLeader
@@ -216,7 +214,7 @@ class Server(WriteAPI):
     async def execute(self, call: AuthenticatableCall | AuthenticatedCall, kind: Any = Any) -> Any:
         try:
             return await self.execute_here(call)
-        except (NotLeader, HandingOver):
+        except NotLeader, HandingOver:
             return result_of((await self._forward(call))[1], kind)
 
     async def execute_here(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
@@ -448,7 +446,7 @@ class Server(WriteAPI):
         """The status of the server at ``address``; ``None`` if it does not answer."""
         try:
             outcome = await self.pool.call(address, Status(self_check, knows_cluster_id=True))
-        except (OSError, RegistryError):
+        except OSError, RegistryError:
             return None
         return result_of(outcome, ServerStatus) if isinstance(outcome, Returned) else None
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 import structlog
 from msgspec.structs import replace
@@ -37,7 +37,6 @@ from .losses import Loss, counted, line, listed
 
 log = structlog.get_logger("snapshot")
 
-T = TypeVar("T")
 
 MAX_LOGGED_LOSSES: Final = 100
 """Losses that are logged by name; the response has all."""
@@ -251,7 +250,7 @@ class Upload:
             with suppress(OSError):  # the final flush may hit a full disk
                 await self._disk.run_aside(file.close)
 
-    async def _aside(self, action: Callable[[], T]) -> T:
+    async def _aside[T](self, action: Callable[[], T]) -> T:
         try:
             return await self._disk.run_aside(action)
         except Damaged as error:

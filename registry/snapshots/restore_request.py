@@ -123,7 +123,7 @@ class Restore:
         )
         return meta is not None and not await self._mismatch(meta)
 
-    async def _for_the_leader(self, received: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    async def _for_the_leader(self, received: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
         """The archive to restore. An empty chunk keeps the transfer open during long work."""
         head = bytearray()
         while len(head) < PROBE_BYTES and (chunk := await anext(received, None)) is not None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, get_args, get_type_hints
 
 from lictor.registry.model.commands.base import Command
 
@@ -18,7 +18,6 @@ from .store import State, Transaction
 if TYPE_CHECKING:
     from .quota.growth import Growth
 
-Handler = TypeVar("Handler", bound=Callable[..., object])
 
 Timing: TypeAlias = Literal[
     "kv",
@@ -75,7 +74,7 @@ COMMANDS: Final[dict[type[Command], Declaration]] = {}
 _CHANGED_RECORDS: Final = Audit()
 
 
-def command(
+def command[Handler: Callable[..., object]](
     *,
     acl: Requirement,
     growth: Callable[[State, Any], Iterable[Growth]] | None,

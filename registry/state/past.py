@@ -6,17 +6,13 @@ from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from heapq import merge
 from itertools import groupby
-from typing import Any, Generic, TypeVar, cast
-
-from typing_extensions import override
+from typing import Any, cast, override
 
 from lictor.registry.limits.budget import metered, ordered, spend
 
 from .coverage import Coverage
 from .store import State
 from .table import Table
-
-R = TypeVar("R")
 
 
 def state_at(coverage: Coverage) -> State:
@@ -31,7 +27,7 @@ def state_at(coverage: Coverage) -> State:
     return past
 
 
-class PastRows(Mapping[Hashable, R]):
+class PastRows[R](Mapping[Hashable, R]):
     """The records of a table at an index. A purged record is absent."""
 
     def __init__(self, live: Table[R], coverage: Coverage) -> None:
@@ -83,7 +79,7 @@ class PastRows(Mapping[Hashable, R]):
         return self._all
 
 
-class PastTable(Table[R], Generic[R]):
+class PastTable[R](Table[R]):
     """The reading methods of a table, at an index. Its change indexes are those of the live one."""
 
     def __init__(self, live: Table[R], coverage: Coverage) -> None:

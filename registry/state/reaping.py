@@ -80,4 +80,4 @@ def crowded_prefixes(keys: SortedKeys, limit: int) -> list[str]:
     step = limit // 16 + 1
     samples = keys.every(step)
     later = samples[(limit + 1) // step - 1 :]
-    return sorted(set(metered(map(common_prefix, samples, later))))
+    return sorted(set(metered(map(common_prefix, samples, later, strict=False))))

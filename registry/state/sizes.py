@@ -76,7 +76,7 @@ def size_of_record(record: object) -> int:
     """
     try:
         encoded = _encode(record)
-    except (UnicodeEncodeError, OverflowError):  # an agent may keep what the log would refuse
+    except UnicodeEncodeError, OverflowError:  # an agent may keep what the log would refuse
         return RECORD_BYTES + len(ascii(record))
     except RecursionError:
         return RECORD_BYTES  # a draft in a dry run; the log accepts no such record

@@ -20,7 +20,7 @@ from copy import copy
 from itertools import accumulate, repeat
 from operator import attrgetter
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -40,7 +40,6 @@ from .reaping import Floors
 if TYPE_CHECKING:
     from .table import Table
 
-T = TypeVar("T")
 Write = Callable[[bytes], None]
 
 FORMAT: Final = 2
@@ -218,9 +217,6 @@ class Store(Protocol):
         """Begin a restore beside this state."""
 
 
-StoreT = TypeVar("StoreT", bound=Store)
-
-
 class StateCopy:
     """A point-in-time copy of the state, taken on the loop and written by a worker thread.
 
@@ -334,7 +330,7 @@ def _entry_sizes(changes: list[tuple[str, Any, int]]) -> list[int]:
     return [len(str(entry)) for _, entry, _ in changes]
 
 
-def _batches(
+def _batches[T](
     rows: list[T], *, sizes_of: Callable[[list[T]], list[int]] = _value_sizes
 ) -> Iterator[list[T]]:
     """Split ``rows`` into batches of bounded count and size.
@@ -351,7 +347,7 @@ def _batches(
         yield batch
 
 
-class Loader(Generic[StoreT]):
+class Loader[StoreT: Store]:
     """Builds a state from a stream of frames."""
 
     def __init__(
@@ -544,7 +540,7 @@ class Loader(Generic[StoreT]):
             raise ValueError("the snapshot has records that are newer than its index")
 
 
-def load(state: StoreT, chunks: Iterable[bytes]) -> StoreT:
+def load[StoreT: Store](state: StoreT, chunks: Iterable[bytes]) -> StoreT:
     """Fill the empty ``state`` from a stream.
 
     Raises:
@@ -587,7 +583,14 @@ def _share_indexes(rows: list[Any]) -> None:
     shared: dict[int, int] = {}
     for field in ("create_index", "modify_index"):
         indexes = list(map(attrgetter(field), rows))
-        list(map(force_setattr, rows, repeat(field), map(shared.setdefault, indexes, indexes)))
+        list(
+            map(
+                force_setattr,
+                rows,
+                repeat(field),
+                map(shared.setdefault, indexes, indexes, strict=False),
+            )
+        )
 
 
 def _key(decoded: Any) -> Hashable:

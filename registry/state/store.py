@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import repeat
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, links
 from lictor.connect.discovery.gateway_binding import exclusive_parents
@@ -78,8 +78,6 @@ from .remote_tokens import RemoteTokens
 from .sizes import size_of_key, size_of_keys
 from .snapshots import Loader, StateCopy, load
 from .table import Table, Topic, plain
-
-R = TypeVar("R")
 
 ONLY: Final = ""
 """The key of a singleton table's record."""
@@ -541,7 +539,7 @@ class Transaction:
         """Whether the current entry has changed a record."""
         return bool(self.changes)
 
-    def put(self, table: Table[R], record: R, *, anew: bool = False) -> R:
+    def put[R](self, table: Table[R], record: R, *, anew: bool = False) -> R:
         """Store ``record`` with its indexes set; return the stored record.
 
         Identical content changes nothing, unless ``anew`` is set.
@@ -559,13 +557,13 @@ class Transaction:
         self.replace(table, key, old, new)
         return new
 
-    def replace(self, table: Table[R], key: Hashable, old: R | None, new: R) -> None:
+    def replace[R](self, table: Table[R], key: Hashable, old: R | None, new: R) -> None:
         """Replace ``old`` under ``key`` with ``new``, whose indexes are already set."""
         tombstone = table.tombstone_of(key) if old is None else None  # a live key has none
         self.changes.append((table, key, old, tombstone, table.index))
         self._topics += table.replace(key, old, new, self.index)
 
-    def replace_all(
+    def replace_all[R](
         self, table: Table[R], keys: list[str], olds: list[R | None], news: list[R]
     ) -> None:
         """:meth:`replace` for distinct ``keys``; see :meth:`Table.replace_all`."""
@@ -574,7 +572,7 @@ class Transaction:
             self.changes += zip(repeat(table), keys, olds, tombstones, repeat(table.index))
             self._topics += table.replace_all(keys, olds, news, self.index)
 
-    def delete(self, table: Table[R], key: Hashable) -> R | None:
+    def delete[R](self, table: Table[R], key: Hashable) -> R | None:
         """Remove the record under ``key`` and return it; ``None`` when there was none."""
         old = table.rows.get(key)
         if old is not None:

@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from copy import copy
 from itertools import chain, compress, filterfalse, islice, repeat, takewhile
 from operator import attrgetter
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
@@ -37,7 +37,6 @@ from .sizes import size_of_entry, size_of_record
 from .sorted_keys import SortedKeys, range_end
 from .tombstones import Tombstones
 
-R = TypeVar("R")
 Topic: TypeAlias = tuple[Hashable, ...]
 
 MANY_KEYS: Final = 4_096
@@ -65,7 +64,7 @@ def in_order_of(rows: Iterable[Hashable], keys: Collection[Hashable]) -> list[Ha
     return list(islice(filter(set(keys).__contains__, metered(rows)), len(keys)))
 
 
-class Table(Generic[R]):
+class Table[R]:
     """Records of one kind.
 
     ``key_of`` gives a record's primary key, ``created`` and ``modified`` its Raft indexes, and

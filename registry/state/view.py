@@ -7,7 +7,7 @@ change the answer, and ``index`` the highest index read.
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from lictor.registry.limits.budget import batches, spend
 
@@ -15,8 +15,6 @@ from .table import Table, Topic
 
 if TYPE_CHECKING:
     from .store import State
-
-R = TypeVar("R")
 
 
 class View:
@@ -55,7 +53,7 @@ class View:
         self.acl_index = max(self.acl_index, other.index)
         self.acl_checksum += other.acl_checksum
 
-    def get(self, table: Table[R], key: Hashable) -> R | None:
+    def get[R](self, table: Table[R], key: Hashable) -> R | None:
         """The record under a primary key."""
         spend(1)
         self.topics.add((table.name, "key", key))
@@ -65,7 +63,7 @@ class View:
             self.index = changed
         return record
 
-    def by(
+    def by[R](
         self, table: Table[R], index: str, entry: Hashable, *, within: Topic | None = None
     ) -> list[R]:
         """The records in one entry of a secondary index, unordered.
@@ -79,7 +77,7 @@ class View:
         spend(len(rows) or 1)
         return rows
 
-    def find(
+    def find[R](
         self,
         table: Table[R],
         index: str,
@@ -101,7 +99,7 @@ class View:
         spend(len(rows) or 1)
         return rows
 
-    def all(self, table: Table[R]) -> list[R]:
+    def all[R](self, table: Table[R]) -> list[R]:
         """Every record of a table, unordered."""
         self.watch(table)
         spend(len(table.rows))
@@ -110,12 +108,12 @@ class View:
             spend(table.bulk(rows))
         return rows
 
-    def watch(self, table: Table[R]) -> None:
+    def watch[R](self, table: Table[R]) -> None:
         """Depend on every change to ``table``."""
         self.topics.add((table.name,))
         self.raise_index(table.index)
 
-    def prefix(self, table: Table[R], prefix: str) -> list[R]:
+    def prefix[R](self, table: Table[R], prefix: str) -> list[R]:
         """The records whose key begins with ``prefix``, by ascending key."""
         self.topics.add((table.name, "prefix", prefix))
         self.raise_index(max(table.floor, table.tombstone_index(prefix)))
@@ -127,7 +125,7 @@ class View:
             rows += batch
         return rows
 
-    def watch_prefix(self, table: Table[R], prefix: str) -> None:
+    def watch_prefix[R](self, table: Table[R], prefix: str) -> None:
         """Depend on every change below ``prefix``, at a cost independent of its size.
 
         For a large prefix the answer gets the table's index, which is just as valid for blocking.

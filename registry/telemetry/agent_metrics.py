@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import nan
 from pathlib import Path
+from typing import override
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
-from typing_extensions import override
 
 from lictor import __version__
 from lictor.registry.agent.expiries import Expiries

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import get_args
+from typing import get_args, override
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector, CollectorRegistry
-from typing_extensions import override
 
 from lictor.registry.model.federation import StreamState
 from lictor.registry.server.federation.health import StreamHealth

@@ -10,12 +10,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from copy import copy
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, override
 
 from prometheus_client import Metric, generate_latest
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
-from typing_extensions import override
 
 from lictor.registry.limits.budget import spend
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import override
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector, CollectorRegistry
-from typing_extensions import override
 
 from lictor.registry.agent.cache import Cache
 from lictor.registry.client.server_connection import ServerConnection

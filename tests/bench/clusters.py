@@ -149,7 +149,7 @@ class EtcdMember:
         try:
             with urllib.request.urlopen(request, timeout=2) as answer:
                 status = json.load(answer)
-        except (OSError, urllib.error.URLError):
+        except OSError, urllib.error.URLError:
             return False
         return bool(status.get("leader")) and status["leader"] == status["header"]["member_id"]
 

@@ -41,7 +41,7 @@ def await_read(agent: Agent, path: str, token: str) -> None:
         try:
             if agent.request("GET", path, headers={"X-Consul-Token": token}).status == 200:
                 return
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             continue
 
 

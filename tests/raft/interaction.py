@@ -242,7 +242,7 @@ class TraceRunner:
             return []
         try:
             self._append(core, kind, data)
-        except (NotLeader, Busy):
+        except NotLeader, Busy:
             return ["raft proposal dropped"]
         return []
 

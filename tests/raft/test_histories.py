@@ -46,7 +46,7 @@ class Clients:
             if leader is None:
                 return
             await asyncio.wait_for(leader.propose(f"{key}={value}".encode()), 0.5)
-        except (OutcomeUnknown, TimeoutError):
+        except OutcomeUnknown, TimeoutError:
             self.note(Act.WRITE, key, value, invoked, returned=None)
         except RaftError:
             return  # it was refused: surely nothing happened
@@ -61,7 +61,7 @@ class Clients:
         else:
             try:
                 await asyncio.wait_for(node.read_index(), 0.2)
-            except (RaftError, TimeoutError):
+            except RaftError, TimeoutError:
                 return
         values = [data.decode() for _, data in ledger.commands]
         found = [value for value in values if value.startswith(f"{key}=")]

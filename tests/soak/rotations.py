@@ -130,7 +130,7 @@ def accepts_certificate(address, chain, key):
                 return bool(secure.recv(1))  # TLS 1.3 refuses after the client's handshake
         except TimeoutError:
             return True
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 

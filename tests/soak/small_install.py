@@ -67,7 +67,7 @@ def check_size(wheel: Path, folder: Path) -> None:
 
 def check_platforms(wheel: Path, folder: Path) -> None:
     for name, platform in PLATFORMS.items():
-        for version in ("3.11", "3.14"):
+        for version in ("3.14", "3.15"):
             target = ("--platform", platform, "--python-version", version, "--dest", folder)
             pip(Path(sys.executable), "download", "--only-binary", ":all:", *target, wheel)
             print(f"resolves for {name}, Python {version}")

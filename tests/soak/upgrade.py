@@ -108,7 +108,7 @@ def read(agent: Agent, path: str):
     """The JSON at ``path``; ``None`` while the agent cannot give it."""
     try:
         answer = send(agent, "GET", path)
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     return answer.json() if answer.status == 200 else None
 
@@ -137,7 +137,7 @@ class Writers(BackgroundClients):
             key = f"written/{agent.name}/{number}"
             try:
                 done = send(agent, "PUT", f"/v1/kv/{key}", key).body.strip() == b"true"
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 done = False
             if done:
                 self.acknowledged.append(key)

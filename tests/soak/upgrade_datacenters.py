@@ -83,7 +83,7 @@ class Datacenter(ProcessCluster):
                 health = self.call("GET", "/v1/operator/autopilot/health", agent=agent)
                 node = self.call("GET", f"/v1/catalog/node/{agent.name}?consistent", agent=agent)
                 return bool(node) and sum(it["Voter"] for it in health["Servers"]) == self._size
-            except (OSError, AssertionError):
+            except OSError, AssertionError:
                 return False
 
         wait_for(

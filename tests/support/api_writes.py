@@ -105,6 +105,6 @@ def login_bodies(now):
     key = ec.generate_private_key(ec.SECP256R1())
     pem = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     config = {"JWTValidationPubKeys": [pem], "JWTSupportedAlgs": ["ES256"]}
-    proof = jwt.encode({"exp": int(now) + 9999, "iat": int(now)}, key, "ES256")
+    proof = jwt.encode({"exp": int(now) + 9999, "iat": int(now)}, jwt.Key.load(key, "ES256"))
     method = {"Name": "m", "Type": "jwt", "Config": config}
     return {"method": method, "login": {"AuthMethod": "m", "BearerToken": proof}}

@@ -1,8 +1,7 @@
 """Counts the calls of Lictor's own Python functions, the same on every version of Python.
 
-Libraries and the simulated runtime are left out, and so are comprehensions, which are calls only in
-Python 3.11. A coroutine counts each time that it is resumed. A generator counts once, since
-versions differ in whether closing one resumes it.
+Libraries and the simulated runtime are left out. A coroutine counts each time that it is resumed.
+A generator counts once, since versions differ in whether closing one resumes it.
 """
 
 import gc
@@ -10,8 +9,6 @@ import inspect
 import sys
 from collections import Counter
 from contextlib import contextmanager
-
-_INLINED = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
 
 
 @contextmanager
@@ -25,7 +22,7 @@ def counted_calls():
         module, code = frame.f_globals.get("__name__", ""), frame.f_code
         if not module.startswith("lictor.") or module.startswith("lictor.raft.simulation"):
             return
-        if code.co_name in _INLINED or frame in generators:
+        if frame in generators:
             return
         if code.co_flags & inspect.CO_GENERATOR:
             generators.add(frame)

@@ -14,7 +14,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     for path in sorted(directory.rglob("*")):
         try:
             found[path.relative_to(directory).as_posix()] = path.read_bytes()
-        except (FileNotFoundError, IsADirectoryError):
+        except FileNotFoundError, IsADirectoryError:
             continue  # a running server replaces its files
     return found
 

@@ -292,7 +292,7 @@ class StoryRun:
         elif step.keep:
             try:
                 kept[step.keep] = json.loads(received.body)["ID"]
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 kept[step.keep] = "nothing-was-kept"
 
 

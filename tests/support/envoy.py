@@ -214,7 +214,7 @@ def wait_for_status(port, status, path="/", headers=None):
     def has_status():
         try:
             response = get(port, path, headers)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         return response.status == status and response
 

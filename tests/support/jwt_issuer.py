@@ -23,7 +23,8 @@ class Issuer:
         """A token that expires in the far future. A claim with the value ``...`` is left out."""
         claims = {"iss": self.name, "exp": 2**33} | claims
         payload = json.dumps({name: it for name, it in claims.items() if it is not ...}).encode()
-        return jwt.PyJWS().encode(payload, self.key, "ES256", {"kid": self.key_id})
+        signer = jwt.Key.load(self.key, "ES256")
+        return jwt.PyJWS().encode(payload, signer, headers={"kid": self.key_id})
 
     def entry(self, name="staff", **fields):
         """The ``jwt-provider`` entry, with the keys in it."""

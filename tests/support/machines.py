@@ -54,7 +54,7 @@ def how_to_isolate() -> list[str]:
                 timeout=20,
                 check=False,
             )
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             continue
         if done.returncode == 0:
             return way

@@ -57,7 +57,7 @@ class Operated(Agent):
             try:
                 token = self.request("GET", "/v1/acl/token/self")
                 checks = self.request("GET", f"/v1/health/node/{self.name}")
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 continue
             if checks.status != 200 or (token.status != 200 and ACLS[1] in self.arguments):
                 continue

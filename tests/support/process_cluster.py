@@ -127,7 +127,7 @@ class ProcessCluster:
                     agent.wait_until_leading()
                 self.wait_for_voters()
                 break
-            except (ProcessFailed, TimeoutError):
+            except ProcessFailed, TimeoutError:
                 if not attempts_left or "address already in use" not in self.logs().lower():
                     raise
                 self.kill()

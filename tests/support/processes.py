@@ -248,7 +248,7 @@ class Agent:
                 try:
                     leader = self.request("GET", "/v1/status/leader", timeout=2.0)
                     nodes = self.request("GET", "/v1/catalog/nodes", timeout=2.0)
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     continue
                 if leader.status == 200 and leader.json() and nodes.status == 200:
                     names = {node["Node"] for node in nodes.json() or []}

@@ -110,7 +110,7 @@ class RaftGroup:
             try:
                 leader = await self.led()
                 index = await asyncio.wait_for(leader.propose(command), 5.0)
-            except (RaftError, TimeoutError):
+            except RaftError, TimeoutError:
                 await asyncio.sleep(0.05)
             else:
                 self.acknowledged.append(command)
@@ -133,7 +133,7 @@ class RaftGroup:
         try:
             node = rng.choice(list(self.nodes.values()))
             index = await asyncio.wait_for(node.read_index(), 10.0)
-        except (RaftError, TimeoutError):
+        except RaftError, TimeoutError:
             return  # a member that crashed answers nobody
         assert index >= promised, "a stale read"
 

@@ -60,7 +60,7 @@ def may_set_up_nat():
     try:
         with closing(Namespace()) as namespace:
             namespace.run("iptables -t nat -S")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return False
     return True
 

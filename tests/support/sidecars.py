@@ -179,7 +179,7 @@ class Sidecar:
                 try:
                     if holds():
                         return
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     continue
         except TimeoutError as error:
             raise ProcessFailed(f"{error}\n{self.log()}") from error

@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from support.error_wording import without_denial_details
@@ -20,9 +20,6 @@ from support.error_wording import without_denial_details
 class Response(Protocol):
     status: int
     body: bytes
-
-
-R = TypeVar("R", bound=Response)
 
 
 @dataclass(frozen=True)
@@ -52,7 +49,7 @@ class Request:
         try:
             fields, _ = json.JSONDecoder().raw_decode(self.body.decode().lstrip())
             values = [value for key, value in fields.items() if key.lower() == name.lower()]
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             return ""
         return values[-1] if values and isinstance(values[-1], str) else ""
 
@@ -361,7 +358,7 @@ _STATUSES = [row for row in DIFFERENCES if isinstance(row, Status)]
 _BODIES = [row for row in DIFFERENCES if isinstance(row, Body)]
 
 
-def expected(
+def expected[R: Response](
     method: str, target: str, body: bytes | None, send: Callable[[str, str, bytes | None], R]
 ) -> R | Answer:
     """The response of 1.8.7, to which ``send`` sends, or today's answer if a row lists the case."""

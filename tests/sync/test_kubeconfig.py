@@ -188,7 +188,7 @@ def without_key_identifiers():
 async def test_certificates_need_no_key_identifiers(kube, tmp_path, monkeypatch):
     def strict(*, make=urllib3.connection.create_urllib3_context, **options):
         context = make(**options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT  # as since Python 3.13
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # Python's default
         return context
 
     monkeypatch.setattr(urllib3.connection, "create_urllib3_context", strict)

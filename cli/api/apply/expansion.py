@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, override
 
 import yaml
-from typing_extensions import override
 
 from lictor.cli.console.diff import invisible_in
 from lictor.cli.console.documents import MAX_DEPTH, TOO_DEEP, json_syntax_error

@@ -11,10 +11,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 from zlib import crc32
-
-from typing_extensions import override
 
 from lictor.process.errors import Failure
 from lictor.registry.model.apply import ADOPTED, PENDING

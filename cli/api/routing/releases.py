@@ -75,7 +75,7 @@ def keeping_release(
             found = agent.get(
                 f"/v1/config/service-resolver/{written.name}", {"durations": "text"}
             ).decode(dict[str, Any])
-        except (NotFound, PermissionDenied):  # the write names the permission that it needs
+        except NotFound, PermissionDenied:  # the write names the permission that it needs
             return document, index
     live = parsed(found)
     if not isinstance(live, ServiceResolver) or not release.records(live):

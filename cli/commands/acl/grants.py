@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, wants_json
@@ -15,8 +15,6 @@ from .lookup import POLICY, ROLE, merged, node_identities, service_identities
 from .output import Object
 from .templated import templated_policies
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 KEYS = {
     "Policies": ("ID", "Name"),
     "Roles": ("ID", "Name"),
@@ -25,7 +23,7 @@ KEYS = {
 """The fields of which any one identifies a grant. Other kinds are compared whole."""
 
 
-def grant_flags(function: F) -> F:
+def grant_flags[F: Callable[..., Any]](function: F) -> F:
     """Add the flags that tokens and roles share."""
     text = "Grant the templated policies in a JSON or HCL file."
     function = flag("-templated-policy-file", TEXT, text, default="")(function)
@@ -44,14 +42,14 @@ def grant_flags(function: F) -> F:
     return function
 
 
-def role_flags(function: F) -> F:
+def role_flags[F: Callable[..., Any]](function: F) -> F:
     """Add the role flags, which only tokens have."""
     by_name = flag("-role-name", VALUE, "Link a role by name. May be repeated.", multiple=True)
     text = "Link a role by ID or unique ID prefix. May be repeated."
     return flag("-role-id", VALUE, text, multiple=True)(by_name(function))
 
 
-def templated_update_flags(function: F) -> F:
+def templated_update_flags[F: Callable[..., Any]](function: F) -> F:
     """Add the flags with which an update appends or replaces templated policies."""
     for name, text in (
         ("-replace-templated-policy-file", "Replace the templated policies by those in a file."),
@@ -86,7 +84,7 @@ def templated_update(given: dict[str, Any]) -> str:
     return prefix.rstrip("_")
 
 
-def print_flags(function: F) -> F:
+def print_flags[F: Callable[..., Any]](function: F) -> F:
     """Add ``-meta`` and ``-format``.
 
     The format is validated first: a token that is created but not printed loses its secret.

@@ -88,7 +88,7 @@ def _send(path: str, request: Request, *, timeout: float) -> bool:
             connection.sendall(f"{request}\n".encode())
             with connection.makefile(encoding="utf-8", errors="replace") as stream:
                 response = stream.read()
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         return False
     except OSError as error:
         raise Failure(f"Error reaching the agent at {path}: {os_reason(error)}") from error

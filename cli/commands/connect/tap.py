@@ -117,7 +117,7 @@ def tap(
 
 def _in_direction(
     agent: HTTPClient, service: str, query: Mapping[str, str | None], *, outgoing: bool
-) -> Generator[TapUpdate, None, None]:
+) -> Generator[TapUpdate]:
     """:func:`_updates` in one direction. A service without instances may still have jobs."""
     if not outgoing:
         with suppress(NotFound):
@@ -131,7 +131,7 @@ def _in_direction(
 
 def _updates(
     agent: HTTPClient, service: str, query: Mapping[str, str | None]
-) -> Generator[TapUpdate, None, None]:
+) -> Generator[TapUpdate]:
     """The lines of the stream. It is opened again if it breaks, or ends with a replaced token."""
     path, deadline = TAP_ROUTE.format(service=service), None
     update = TapUpdate()
@@ -238,13 +238,13 @@ class Printer:
             echo(to_json(msgspec.to_builtins(request), indent=None))
             return
         cells = [escape(cell) for cell in _cells(request, self._service)]
-        self._widths = list(map(max, self._widths, map(len, cells)))
+        self._widths = list(map(max, self._widths, map(len, cells), strict=False))
         if not self.shown:
             echo_styled(self._line(HEADER), bold=True)
         echo_styled(self._line(cells), color=COLORS.get(request.outcome))
 
     def _line(self, cells: Sequence[str]) -> str:
-        return "  ".join([*map(str.ljust, cells, self._widths), cells[-1]])
+        return "  ".join([*map(str.ljust, cells, self._widths, strict=False), cells[-1]])
 
 
 def _cells(request: TappedRequest, service: str) -> tuple[str, ...]:

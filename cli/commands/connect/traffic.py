@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from time import sleep
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -30,7 +30,6 @@ from lictor.runtime.escaping import escape
 if TYPE_CHECKING:
     from rich.table import Table
 
-T = TypeVar("T")
 
 TRAFFIC: Final = "/v1/lictor/traffic"
 TCP_FIGURES: Final = ("Conn/s", "Failed", "Sent", "Received")
@@ -205,7 +204,7 @@ def _read(agent: HTTPClient, args: tuple[str, ...], *, index: str = "") -> tuple
     return _get(agent, TRAFFIC, Traffic, args, index=index)
 
 
-def _get(
+def _get[T](
     agent: HTTPClient, path: str, shape: type[T], args: tuple[str, ...], *, index: str = ""
 ) -> tuple[T, str]:
     query = {"service": args[0] if args else None, "index": index or None}
@@ -349,7 +348,10 @@ def _size(count: int) -> str:
 def _figures(edge: Edge) -> tuple[str, ...]:
     success = _percent(edge.success_rate)
     latencies = map(
-        _latency, (edge.p50, edge.p95, edge.p99), (edge.p50_range, edge.p95_range, edge.p99_range)
+        _latency,
+        (edge.p50, edge.p95, edge.p99),
+        (edge.p50_range, edge.p95_range, edge.p99_range),
+        strict=True,
     )
     return f"{edge.rate:.1f}", success, str(edge.denied), *latencies, str(edge.open)
 

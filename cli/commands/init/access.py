@@ -7,7 +7,7 @@ from functools import partial
 from queue import SimpleQueue
 from threading import Event, Thread
 from time import monotonic  # noqa: TID251 - a command has no Runtime
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ from .inventory import Host, Inventory, Token
 from .names import substitute_name
 from .plan import CA
 from .problems import Cause, Problem, explain
-
-T = TypeVar("T")
 
 RETRY_INTERVAL: Final = 0.25
 REQUEST_TIMEOUT: Final = 10.0
@@ -75,7 +73,7 @@ def is_primary_server(agent: HTTPClient, timeout: float = REQUEST_TIMEOUT) -> bo
     return role.server and role.primary_datacenter == role.datacenter
 
 
-def retry(attempt: Callable[[float], T], deadline: float, stop: Event | None = None) -> T:
+def retry[T](attempt: Callable[[float], T], deadline: float, stop: Event | None = None) -> T:
     """Call ``attempt`` with a request timeout until it works. Raises its last AgentError."""
     stop = stop or Event()
     while True:

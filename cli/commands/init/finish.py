@@ -468,6 +468,6 @@ def _create(server: HTTPClient, token: dict[str, Any]) -> None:
 def _exists(server: HTTPClient, path: str) -> bool:
     try:
         server.get(path)
-    except (NotFound, PermissionDenied):  # 403 is "ACL not found"; the write reports any other
+    except NotFound, PermissionDenied:  # 403 is "ACL not found"; the write reports any other
         return False
     return True

@@ -10,11 +10,10 @@ import ipaddress
 import re
 from collections.abc import Iterable, Sequence
 from random import Random
-from typing import Final, Literal
+from typing import Final, Literal, override
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor import shell
 from lictor.process.errors import Failure

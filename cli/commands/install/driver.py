@@ -82,7 +82,7 @@ def _retirement() -> str:
     """How to retire this host. Only a host with credentials from its cluster can be removed."""
     try:
         is_managed = survey(None).credentials is not None
-    except (Failure, InvalidConfig, OSError):  # a broken configuration must not fail the removal
+    except Failure, InvalidConfig, OSError:  # a broken configuration must not fail the removal
         return "To retire it, see docs/guides/install.md#uninstall."
     command = "lictor host remove" if is_managed else "lictor force-leave"
     return f"To retire it, run `{command}` on another host."

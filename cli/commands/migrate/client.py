@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypedDict, TypeVar
+from typing import Any, Final, TypedDict
 
 from msgspec.structs import replace
 
@@ -18,8 +18,6 @@ from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.migration.record import ConsulAccess
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 MIGRATION: Final = "/v1/lictor/migration"
 REQUEST_TIMEOUT: Final = 600.0
@@ -37,7 +35,7 @@ class ConsulFlags(TypedDict):
     consul_tls_server_name: str | None
 
 
-def consul_flags(function: F) -> F:
+def consul_flags[F: Callable[..., Any]](function: F) -> F:
     """Add the flags that say how Lictor's servers reach Consul."""
     for add in (
         flag("-consul-addr", TEXT, "The URL of a server of Consul; one for each.", multiple=True),
@@ -51,7 +49,7 @@ def consul_flags(function: F) -> F:
     return function
 
 
-def timeout_flag(function: F) -> F:
+def timeout_flag[F: Callable[..., Any]](function: F) -> F:
     """Add ``-timeout``."""
     text = "How long to wait. The servers go on after that."
     return flag("-timeout", DURATION, text, default=600.0)(function)

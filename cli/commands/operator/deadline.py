@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
-from typing import Final, TypeVar
+from typing import Final
 
 from lictor.client.errors import AgentError, Refused
 from lictor.error_codes import ErrorCode
-
-T = TypeVar("T")
 
 POLL_INTERVAL: Final = 1.0
 PASSING: Final = {ErrorCode.NO_LEADER, ErrorCode.NO_SERVERS, ErrorCode.UNAVAILABLE}
@@ -32,7 +30,7 @@ class Deadline:
         while self.pause():
             pass
 
-    def retry(self, attempt: Callable[[], T]) -> T:
+    def retry[T](self, attempt: Callable[[], T]) -> T:
         """Call ``attempt``, which is safe to repeat, until the cluster answers it."""
         while True:
             try:

@@ -15,7 +15,6 @@ from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.chain import Chain
-from lictor.connect.discovery.release import EntryT
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
 from lictor.connect.traffic.breakdown import Breakdown
 
@@ -117,7 +116,9 @@ class ServiceAPI:
         response = self._agent.request(method, path, query, body=body, timeout=REQUEST_TIMEOUT)
         return response.decode(bool)
 
-    def _entry(self, kind: str, shape: type[EntryT]) -> tuple[EntryT | None, int]:
+    def _entry[EntryT: (ServiceResolver, ServiceSplitter)](
+        self, kind: str, shape: type[EntryT]
+    ) -> tuple[EntryT | None, int]:
         try:
             entry = self._get(f"/v1/config/{kind}/{self.service}", durations="text").decode(shape)
         except NotFound:

@@ -9,10 +9,9 @@ import signal
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
 import click
-from typing_extensions import override
 
 from lictor.cli.api.grpc_address import grpc_flags
 from lictor.cli.api.settings import Http

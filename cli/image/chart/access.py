@@ -81,5 +81,5 @@ def ensure_invitation(
 def _read(cluster: HTTPClient, path: str) -> dict[str, Any]:
     try:
         return dict(cluster.get(f"/v1/acl/{path}").value())
-    except (NotFound, PermissionDenied):  # 403 is "ACL not found"; the write reports any other
+    except NotFound, PermissionDenied:  # 403 is "ACL not found"; the write reports any other
         return {}

@@ -52,5 +52,5 @@ def _pod_of(description: str) -> str:
     """Read the pod's UID from a token's description; empty if the token is not a sidecar's."""
     try:
         return str(json.loads(description.partition(": ")[2])[UID_META])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return ""

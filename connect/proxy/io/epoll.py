@@ -241,7 +241,7 @@ class EpollIO:
         """The next connection, or ``None``."""
         try:
             accepted, _ = cast("socket.socket", listening).accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return None
         accepted.settimeout(0.0)
         return accepted

@@ -16,9 +16,7 @@ import socket
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.connect.proxycfg.snapshot import Address
 

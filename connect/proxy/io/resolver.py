@@ -73,6 +73,6 @@ def _is_address(host: str) -> bool:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.inet_pton(family, host.partition("%")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

@@ -11,9 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.connect import keepalive
 from lictor.connect.proxycfg.snapshot import Address

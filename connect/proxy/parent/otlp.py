@@ -34,7 +34,7 @@ def rejected_spans(body: bytes) -> int:
     """The number of spans that a successful response reports as rejected."""
     try:
         partial = trace_service.ExportTraceServiceResponse.from_json(body).partial_success
-    except (RecursionError, TypeError, ValueError):
+    except RecursionError, TypeError, ValueError:
         return 0  # the status alone acknowledges the spans
     return max(partial.rejected_spans or 0, 0) if partial else 0
 

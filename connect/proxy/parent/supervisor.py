@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy import ipc

@@ -16,11 +16,9 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import exp, log
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
-
-KeyT = TypeVar("KeyT", bound=Hashable)
 
 DECAY: Final = 10.0
 """Seconds in which an observed latency decays to 1/e. Source: Finagle, ``PeakEwma.decayTime``."""
@@ -36,7 +34,7 @@ MASK: Final = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate(Generic[KeyT]):
+class Candidate[KeyT: Hashable]:
     """An endpoint that may be chosen."""
 
     key: KeyT
@@ -46,7 +44,7 @@ class Candidate(Generic[KeyT]):
 
 
 @dataclass(slots=True, eq=False)
-class Load(Generic[KeyT]):
+class Load[KeyT: Hashable]:
     """What one worker knows of one endpoint's load."""
 
     key: KeyT
@@ -83,7 +81,7 @@ class Load(Generic[KeyT]):
         return self.outstanding / self.weight if self.weight else float(self.outstanding)
 
 
-class Choice(msgspec.Struct, Generic[KeyT], frozen=True):
+class Choice[KeyT: Hashable](msgspec.Struct, frozen=True):
     """The chosen endpoint and the reason."""
 
     key: KeyT
@@ -108,10 +106,12 @@ class Choice(msgspec.Struct, Generic[KeyT], frozen=True):
         )
 
 
-Policy = Callable[[Sequence[Load[KeyT]], float, random.Random], Choice[KeyT]]
+type Policy[KeyT: Hashable] = Callable[[Sequence[Load[KeyT]], float, random.Random], Choice[KeyT]]
 
 
-def _round_robin(loads: Sequence[Load[KeyT]], _now: float, _rng: random.Random) -> Choice[KeyT]:
+def _round_robin[KeyT: Hashable](
+    loads: Sequence[Load[KeyT]], _now: float, _rng: random.Random
+) -> Choice[KeyT]:
     """Smooth weighted round robin, as in nginx: proportional to the weights, without bursts."""
     best, total = loads[0], 0
     for load in loads:
@@ -123,19 +123,25 @@ def _round_robin(loads: Sequence[Load[KeyT]], _now: float, _rng: random.Random) 
     return Choice(best.key, "round_robin", len(loads))
 
 
-def _random(loads: Sequence[Load[KeyT]], _now: float, rng: random.Random) -> Choice[KeyT]:
+def _random[KeyT: Hashable](
+    loads: Sequence[Load[KeyT]], _now: float, rng: random.Random
+) -> Choice[KeyT]:
     return Choice(_draw(loads, rng).key, "random", len(loads))
 
 
-def _least_request(loads: Sequence[Load[KeyT]], now: float, rng: random.Random) -> Choice[KeyT]:
+def _least_request[KeyT: Hashable](
+    loads: Sequence[Load[KeyT]], now: float, rng: random.Random
+) -> Choice[KeyT]:
     return _cheaper_of_two(loads, "least_request", Load.weighted_load, now, rng)
 
 
-def _peak_ewma(loads: Sequence[Load[KeyT]], now: float, rng: random.Random) -> Choice[KeyT]:
+def _peak_ewma[KeyT: Hashable](
+    loads: Sequence[Load[KeyT]], now: float, rng: random.Random
+) -> Choice[KeyT]:
     return _cheaper_of_two(loads, "peak_ewma", Load.cost, now, rng)
 
 
-def _cheaper_of_two(
+def _cheaper_of_two[KeyT: Hashable](
     loads: Sequence[Load[KeyT]],
     policy: str,
     price: Callable[[Load[KeyT], float], float],
@@ -156,7 +162,9 @@ def _cheaper_of_two(
     return Choice(first.key, policy, len(loads), second.key, ours, other)
 
 
-def _least_of(loads: Sequence[Load[KeyT]], count: int, rng: random.Random) -> Choice[KeyT]:
+def _least_of[KeyT: Hashable](
+    loads: Sequence[Load[KeyT]], count: int, rng: random.Random
+) -> Choice[KeyT]:
     """``least_request`` with a ``ChoiceCount`` above two."""
     left, drawn = list(loads), []
     for _ in range(min(count, len(loads))):
@@ -172,7 +180,7 @@ def hash_of(text: str) -> int:
     return int.from_bytes(blake2b(text.encode(errors="replace"), digest_size=8).digest(), "big")
 
 
-def _rendezvous(loads: Sequence[Load[KeyT]], hashed: int) -> Load[KeyT]:
+def _rendezvous[KeyT: Hashable](loads: Sequence[Load[KeyT]], hashed: int) -> Load[KeyT]:
     """Weighted rendezvous hashing: the endpoint with the highest score for ``hashed``.
 
     It gives what a hash ring or a Maglev table approximates, without a table to build: shares that
@@ -187,7 +195,7 @@ def _rendezvous(loads: Sequence[Load[KeyT]], hashed: int) -> Load[KeyT]:
     return max(loads, key=score)
 
 
-def _draw(loads: Sequence[Load[KeyT]], rng: random.Random) -> Load[KeyT]:
+def _draw[KeyT: Hashable](loads: Sequence[Load[KeyT]], rng: random.Random) -> Load[KeyT]:
     """A weighted random choice; uniform if all weights are 0."""
     left = rng.random() * sum(load.weight for load in loads)
     for load in loads:
@@ -218,7 +226,7 @@ def known_policy(name: str) -> str:
 
 
 @dataclass(slots=True)
-class LoadBalancer(Generic[KeyT]):
+class LoadBalancer[KeyT: Hashable]:
     """Tracks the load of one upstream's endpoints and chooses among them.
 
     Invariants

@@ -16,18 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
-
-KeyT = TypeVar("KeyT", bound=Hashable)
 
 MAX_TIME: Final = 300.0
 """The longest ejection in seconds. Source: Envoy, max_ejection_time."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ejected(Generic[KeyT]):
+class Ejected[KeyT: Hashable]:
     """An ejection and its cause."""
 
     key: KeyT
@@ -55,7 +53,7 @@ class _Record:
     """When the last ejection ends or ended; 0 if never ejected."""
 
 
-class Usable(msgspec.Struct, Generic[KeyT], frozen=True):
+class Usable[KeyT: Hashable](msgspec.Struct, frozen=True):
     """The endpoints that may be chosen."""
 
     keys: frozenset[KeyT]
@@ -64,7 +62,7 @@ class Usable(msgspec.Struct, Generic[KeyT], frozen=True):
 
 
 @dataclass(slots=True)
-class OutlierDetector(Generic[KeyT]):
+class OutlierDetector[KeyT: Hashable]:
     """The failures of one upstream's endpoints, seen by this worker or reported by others."""
 
     max_failures: int = 5

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias
 
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.connect.proxycfg.spec import ProxySpec
@@ -20,8 +20,6 @@ from lictor.connect.xds.client import Client
 from lictor.connect.xds.local_agent import AgentFacts, LocalAgent
 from lictor.connect.xds.resource import Part
 
-T = TypeVar("T")
-
 
 class Inputs(Reader, Protocol):
     """What a builder may read. ``None`` means that there is no response yet."""
@@ -29,7 +27,7 @@ class Inputs(Reader, Protocol):
     client: Client
     facts: AgentFacts
 
-    def entry(self, kind: str, name: str, shape: type[T]) -> list[T] | None:
+    def entry[T](self, kind: str, name: str, shape: type[T]) -> list[T] | None:
         """A config entry in a list, which is empty if it does not exist."""
 
     def proxy(self, spec: ProxySpec) -> Snapshot | None:

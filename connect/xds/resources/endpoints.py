@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import compress, groupby
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Endpoint
@@ -14,8 +14,6 @@ from lictor.connect.xds.resource import ENDPOINTS, JSON, Built, Definition
 from lictor.runtime.lru import SizedLRU
 
 from .base import socket_address
-
-T = TypeVar("T")
 
 OVERPROVISIONING: Final = 100_000
 """Percent. So high that traffic moves to the next priority only when no endpoint is usable."""
@@ -41,7 +39,7 @@ def with_ip(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     return found
 
 
-def by_priority(endpoints: Sequence[T]) -> list[list[T]]:
+def by_priority[T](endpoints: Sequence[T]) -> list[list[T]]:
     """``endpoints`` in groups of ascending priority; of those with one address, only the last.
 
     They need a ``host``, a ``port`` and a ``priority``. No Python code runs for each.

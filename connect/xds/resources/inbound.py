@@ -130,7 +130,7 @@ def _other_ports(
     config["access_log"] += agent_logs(
         context.client, "inbound", TCP, destination.service, bind.port
     )
-    closed = config | {"filter_chains": [{"filters": []}]}
+    closed: JSON = config | {"filter_chains": [{"filters": []}]}
     yield Definition(LISTENER, config, closed if added.required else None)
 
 

@@ -139,7 +139,7 @@ class Counters:
         edges: dict[tuple[str, str, Direction, Transport], list[int]] = {}
         for key, row in self._rows.items():
             if (edge := key[:4]) in edges:
-                edges[edge] = list(map(add, edges[edge], row))
+                edges[edge] = list(map(add, edges[edge], row, strict=True))
             elif key[1] and len(edges) < MAX_EDGES:
                 edges[edge] = row
         counts = Counts(
@@ -156,7 +156,7 @@ class Counters:
         self.truncated |= counts.truncated
         for key, drained in counts.rows.items():
             row = self._rows.get(key) or self._new_row(key)
-            row[:] = map(add, row, drained)
+            row[:] = map(add, row, drained, strict=True)
             row[_OPEN] = 0
 
 

@@ -6,13 +6,12 @@ Source: behaviour observed on Consul 1.8.7; defaults from its documentation.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, override
 
 import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from typing_extensions import override
 
 from lictor.connect.intentions.jose import ALGORITHMS
 from lictor.connect.intentions.jose import PublicKey as PublicKey
@@ -209,7 +208,7 @@ def public_key(text: str) -> PublicKey | None:
     ):
         try:
             key = read(data)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             continue
         if isinstance(key, PublicKey):
             return key

@@ -15,10 +15,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, override
 
 import structlog
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, Grant, compile_rights
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
 
     from .tokens import AgentTokens
 
-T = TypeVar("T")
 
 log = structlog.get_logger("acl")
 
@@ -169,7 +167,7 @@ class ACLCache(TokenCache[_Key, _Record]):
             self.follow(secret)  # a leader may be back, with a new token of this secret
             raise NoToken(NOT_FOUND)
 
-    async def while_valid(self, secret: str, wait: Callable[[], Awaitable[T]]) -> T:
+    async def while_valid[T](self, secret: str, wait: Callable[[], Awaitable[T]]) -> T:
         """The result of ``wait()``. It is cancelled with NoToken when the token ends."""
         requests, scope = self._requests.setdefault(secret, {}), self._clock.timeout(TTL)
         requests[scope] = None

@@ -10,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
 
 from lictor.runtime.interfaces import Disk
 
-T = TypeVar("T")
 log = structlog.get_logger("agent")
 
 FILE: Final = "acl-tokens.json"
@@ -68,7 +67,7 @@ class TokenStore:
             self._disk.write_atomic(self.path, msgspec.json.encode(named), mode=0o600)
         self._disk.write_atomic(self._history, msgspec.json.encode(histories), mode=0o600)
 
-    def _read(self, path: Path, shape: type[T]) -> T | None:
+    def _read[T](self, path: Path, shape: type[T]) -> T | None:
         try:
             return msgspec.json.decode(self._disk.read(path), type=shape)
         except FileNotFoundError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port
@@ -18,7 +18,6 @@ from .result import CheckResult, ProbeFailed
 
 DEFAULT_TIMEOUT: Final = 10.0
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 
 UNKNOWN_AUTHORITY: Final = frozenset({18, 19, 20, 21})
 EXPIRED: Final = frozenset({9, 10})
@@ -75,7 +74,7 @@ def tls_failed(error: ssl.SSLError) -> str:
     return f"TLS: {(error.reason or str(error)).lower().replace('_', ' ')}"
 
 
-async def dial(
+async def dial[ProtocolT: asyncio.Protocol](
     network: Network,
     factory: Callable[[], ProtocolT],
     address: str,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 import aiohttp
@@ -22,8 +22,6 @@ MAX_RESPONSE: Final = 64 * 1024
 MAX_ERROR_BYTES: Final = 1024
 """Bytes of an error response that are reported."""
 CHUNK_BYTES: Final = 64 * 1024
-
-AnswerT = TypeVar("AnswerT")
 
 
 class _Created(msgspec.Struct):
@@ -137,7 +135,7 @@ class _Exchange:
         return str(error) or type(error).__name__
 
 
-async def _decode(response: aiohttp.ClientResponse, shape: type[AnswerT]) -> AnswerT:
+async def _decode[AnswerT](response: aiohttp.ClientResponse, shape: type[AnswerT]) -> AnswerT:
     """Decode a JSON response; raises ValueError if it is malformed or too large."""
     return msgspec.json.decode(await read_prefix(response, MAX_RESPONSE), type=shape)
 

@@ -6,7 +6,7 @@ Source: RFC 9113; gRPC over HTTP/2; grpc.health.v1.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Final, override
 from urllib.parse import unquote_to_bytes
 
 from h2 import events
@@ -15,7 +15,6 @@ from h2.connection import H2Connection
 from h2.exceptions import H2Error
 from hyperframe.exceptions import HyperframeError
 from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.registry.model.definitions import CheckRules

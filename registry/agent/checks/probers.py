@@ -7,9 +7,7 @@ import os
 import signal
 import subprocess
 from contextlib import suppress
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.runtime.imports import preload
 from lictor.runtime.interfaces import Clock

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-
-from typing_extensions import override
+from typing import override
 
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port, reason
 from lictor.registry.model.definitions import CheckRules

@@ -14,11 +14,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 from random import Random
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from lictor.registry.model.responses import IssuedLeaf
-
-T = TypeVar("T")
 
 RENEW_FROM, RENEW_UNTIL = 0.6, 0.9
 """Fractions of a leaf's lifetime. Source: Consul's agent cache."""
@@ -28,7 +26,7 @@ SKEW_RETRY: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class HeldLeaf(Generic[T]):
+class HeldLeaf[T]:
     """A signed leaf, in the form that its holder needs."""
 
     value: T
@@ -42,7 +40,7 @@ class HeldLeaf(Generic[T]):
         return self.not_before <= wall < self.not_after
 
 
-class Renewal(Generic[T]):
+class Renewal[T]:
     """One identity's leaf, and a successor that is not valid yet."""
 
     def __init__(self, rng: Random) -> None:

@@ -8,11 +8,10 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import pairwise
 from math import sqrt
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, override
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
-from typing_extensions import override
 
 from lictor.connect.traffic.latency import FINE_BOUNDS, LATENCY_BOUNDS
 from lictor.connect.traffic.telemetry import PROXY_TTL, REPORT_INTERVAL, ProxyReport, RouteCount

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from math import ceil, inf, log2
 from random import Random
-from typing import Final, Literal, Protocol, TypeVar
+from typing import Final, Literal, Protocol
 
 import structlog
 from msgspec.structs import replace
@@ -52,8 +52,6 @@ from .plan import SERVER_SERVICE, Catalog, Changes, differences, goes_first, not
 from .queue import SyncQueue
 from .removals import Entity, Kind, Removal, Removals
 from .tokens import SyncBatch, Tokens
-
-T = TypeVar("T")
 
 log = structlog.get_logger("agent")
 
@@ -570,7 +568,7 @@ class AntiEntropy:
                 return
         raise denials[0].detached()
 
-    async def _throttled(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _throttled[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """The result of ``call``, retried while it is rate-limited.
 
         A sync that restarted instead could hit the limit at the same call every time.

@@ -46,7 +46,7 @@ class DeniedFailures:
             try:
                 only = RegisterEntity(command.node, None, (check,), skip_node_update=True)
                 await self._registry.write(only, SERVER)
-            except (Refused, InvalidRequest):
+            except Refused, InvalidRequest:
                 if check.status == CRITICAL and check_id not in self._advertised:
                     self._waiting[check_id] = None
                     self._wake.set()

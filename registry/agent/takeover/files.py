@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 import msgspec
@@ -29,8 +29,6 @@ from lictor.registry.model.definitions import CheckRules, ServiceDefinition
 from lictor.registry.model.records import Record
 from lictor.registry.snapshots.consul.fields import fit, present, scope_problems
 from lictor.runtime.interfaces import Disk
-
-T = TypeVar("T")
 
 _HASHED: Final = re.compile(r"[0-9a-f]{32}|[0-9a-f]{64}")
 _SUBFOLDERS: Final = frozenset({"state", "configs"})
@@ -109,7 +107,7 @@ class _Reader:
         self._disk = disk
         self.problems: list[str] = []
 
-    def folder(self, directory: Path, decode: Callable[[bytes], T]) -> list[T]:
+    def folder[T](self, directory: Path, decode: Callable[[bytes], T]) -> list[T]:
         """Its records. One with an MD5 name is older than its namesake, and comes first."""
         found = []
         for name in sorted(self._disk.names(directory), key=len):
@@ -121,7 +119,7 @@ class _Reader:
                 found.append(record)
         return found
 
-    def file(self, path: Path, decode: Callable[[bytes], T]) -> T | None:
+    def file[T](self, path: Path, decode: Callable[[bytes], T]) -> T | None:
         """Its record; ``None`` if it is missing or has a problem."""
         try:
             return decode(self._disk.read(path))
@@ -190,7 +188,7 @@ def _check(content: bytes) -> CheckFile:
     )
 
 
-def _whole(fields: dict[str, Any], struct: type[T], subject: str, ignored: Collection[str]) -> T:
+def _whole[T](fields: dict[str, Any], struct: type[T], subject: str, ignored: Collection[str]) -> T:
     """``fields`` as a ``struct``. Raises ValueError if that would lose one."""
     fitted = fit(present(fields), struct, ignored=ignored)
     if problems := fitted.foreign + fitted.removed + fitted.unknown:

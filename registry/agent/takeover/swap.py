@@ -150,7 +150,7 @@ def _members(disk: Disk, source: Path) -> list[str] | None:
     """The name and address of each member that Consul has met; ``None`` without a gossip log."""
     try:
         lines = disk.read(source / GOSSIP_LOG).decode(errors="replace").split("\n")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return [line.removeprefix(_MEMBER) for line in lines[:-1] if line.startswith(_MEMBER)]
 

@@ -10,12 +10,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from typing import Any, Final, cast
-
-from typing_extensions import override
+from typing import Any, Final, cast, override
 
 from lictor.registry.config import AgentConfig
-from lictor.runtime.interfaces import Listener, Network, ProtocolT
+from lictor.runtime.interfaces import Listener, Network
 from lictor.runtime.rejections import Reason, Rejections
 
 REFUSAL: Final = (
@@ -76,7 +74,7 @@ class PrivatePeersNetwork:
             lambda: _StreamFilter(factory, self._admits), host, port, backlog=backlog
         )
 
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         """See :class:`~lictor.runtime.interfaces.Network`."""

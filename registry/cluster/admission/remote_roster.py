@@ -11,11 +11,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
 import msgspec
 import structlog
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.registry.backend.membership import MembershipView

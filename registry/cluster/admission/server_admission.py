@@ -98,7 +98,7 @@ class ServerAdmission:
         try:
             address = self._server.raft.address_of(member) or ""
             await self._secrets.ask(self._secrets.new_challenge(address))
-        except (OSError, RegistryError):  # it may have gone back at a new address
+        except OSError, RegistryError:  # it may have gone back at a new address
             return False
         return True
 

@@ -108,6 +108,6 @@ class ServerRoster:
     async def _status(self, call: Coroutine[object, None, Outcome]) -> ServerStatus | None:
         try:
             outcome = await within(self._clock, CONNECT_TIMEOUT, call)
-        except (OSError, RegistryError):
+        except OSError, RegistryError:
             return None
         return result_of(outcome, ServerStatus) if isinstance(outcome, Returned) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -61,8 +61,6 @@ MAX_OPERATIONS: Final = TXN_OPERATIONS.maximum
 UNNAMED: Final = "-"
 """A placeholder for a missing check ID during validation; Consul rejects it only later."""
 
-T = TypeVar("T")
-Body = TypeVar("Body", Settled, "TxnReadResponse")
 
 ENTRY_BYTES: Final = 100
 """Estimated bytes of an encoded key besides its value."""
@@ -251,7 +249,7 @@ def _written(result: Any) -> Reply[Settled]:
     return _with_records(settled, size_bytes)
 
 
-def _with_records(
+def _with_records[Body: (Settled, "TxnReadResponse")](
     body: Body, size_bytes: int, headers: Mapping[str, str] | None = None
 ) -> Reply[Body]:
     """The reply for ``body``, whose results take ``size_bytes``; 0 if that is not known yet."""
@@ -273,7 +271,7 @@ def _with_records(
     return _reply(msgspec.structs.replace(body, results=results, errors=errors), errors, headers)
 
 
-def _reply(
+def _reply[T](
     body: T, errors: Sequence[OperationFailed] | None, headers: Mapping[str, str] | None = None
 ) -> Reply[T]:
     """``body``, as a 409 if operations have failed."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from msgspec import Struct
 
@@ -22,13 +22,11 @@ from .options import UnknownDatacenter
 from .outcomes import Ask, Outcome
 from .request import Request
 
-T = TypeVar("T")
-
 ACL_PERMISSIONS: Final[dict[str, Access]] = {"acl:read": "read", "acl:write": "write"}
 """Permissions without a resource name, for which the route alone determines the ACL check."""
 
 
-async def here_or_in_primary(request: Request, read: Callable[[Reader], Awaitable[T]]) -> T:
+async def here_or_in_primary[T](request: Request, read: Callable[[Reader], Awaitable[T]]) -> T:
     """Run ``read`` for a write that the primary authorizes: there, if it is denied here.
 
     Raises:

@@ -11,10 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Annotated, Generic, Protocol, TypeAlias, TypedDict
+from typing import Annotated, Generic, Protocol, TypeAlias, TypedDict, TypeVar
 
 import msgspec
-from typing_extensions import TypeVar
 
 from lictor.error_codes import ErrorCode, code_of_status
 from lictor.registry.compat.encoding import encode_json
@@ -30,8 +29,8 @@ Text: TypeAlias = Annotated[bytes, "text/plain"]
 """A response body that is not JSON is ``bytes`` with its media type."""
 Empty: TypeAlias = Annotated[bytes, ""]
 
-T = TypeVar("T")
 Body = TypeVar("Body", covariant=True, default=object)
+"""Declared here, because inference would make it invariant in a mutable struct."""
 
 
 class IDResponse(TypedDict):
@@ -53,7 +52,7 @@ class Reply(msgspec.Struct, Generic[Body]):
     """Sent with a status of 400 or more. By default it is the general code of the status."""
 
     @staticmethod
-    def of(
+    def of[T](
         value: T,
         *,
         status: int = 200,

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, override
 
 import msgspec
 from prometheus_client.registry import CollectorRegistry
-from typing_extensions import override
 
 from lictor import phrases
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
@@ -47,8 +46,6 @@ if TYPE_CHECKING:
 
     from .interfaces import DNSExplainer, HTTPConfig, ProcessAccess
 
-T = TypeVar("T")
-P = ParamSpec("P")
 
 LARGE_BODY: Final = 16 * KIB
 """Bytes above which a body is not decoded on the loop. The worst of this size takes 40 ms."""
@@ -318,7 +315,7 @@ class Request(msgspec.Struct, eq=False):
                 f"the body {phrases.TOO_LARGE}: it has {size} bytes, and the limit is {limit}"
             )
 
-    def decode(
+    def decode[T](
         self,
         type_: type[T],
         *,
@@ -344,7 +341,9 @@ class Request(msgspec.Struct, eq=False):
         self.command = command
         return await self.server.write(command, self.origin)
 
-    async def offload(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def offload[**P, T](
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call the pure ``function`` in a worker thread.
 
         Raises:
@@ -353,7 +352,9 @@ class Request(msgspec.Struct, eq=False):
         action = partial(function, *args, **kwargs)
         return await self.context.workers.run_whole(action, size_bytes=len(self.body))
 
-    async def process_body(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def process_body[**P, T](
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call ``function``, whose cost grows with the body: in a thread if the body is large."""
         if len(self.body) > LARGE_BODY:
             return await self.offload(function, *args, **kwargs)

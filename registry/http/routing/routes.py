@@ -22,7 +22,6 @@ from typing import (
     Literal,
     TypeAlias,
     TypedDict,
-    TypeVar,
     Unpack,
     get_args,
 )
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
 Handler = Callable[[Any], "Outcome | Awaitable[Outcome]"]
 """Takes a ``Request``. That refers to its route, so this module cannot import it."""
 
-HandlerT = TypeVar("HandlerT", bound=Handler)
 
 Forward: TypeAlias = Literal["all", "reads", "none", "body"]
 
@@ -192,7 +190,7 @@ class RouteTable:
         self.rows: list[Route] = []
         self._defaults = defaults
 
-    def __call__(
+    def __call__[HandlerT: Handler](
         self, method: str, path: str, *, acl: str, **own: Unpack[Options]
     ) -> Callable[[HandlerT], HandlerT]:
         """Register the decorated handler for ``method`` and ``path``.

@@ -31,7 +31,7 @@ class Batch:
         self._ready: dict[Callable[[], Steps[None]], None] = {}
         self._writes: list[tuple[asyncio.Transport, bytes]] = []
         self._is_scheduled = False
-        self._loop = asyncio.get_running_loop()  # a system call before Python 3.12
+        self._loop = asyncio.get_running_loop()
 
     def __contains__(self, stages: Callable[[], Steps[None]]) -> bool:
         return stages in self._ready

@@ -13,10 +13,9 @@ import re
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.interfaces import HTTPConfig
@@ -378,7 +377,7 @@ class Connection(asyncio.Protocol):
                     await self._await_reader(self._drained, streamed.write_timeout)
             if chunked and not transport.is_closing():
                 transport.write(b"0\r\n\r\n")
-        except (RegistryError, OSError):
+        except RegistryError, OSError:
             self.abort()  # so that the client cannot mistake a truncated body for a whole one
             return False
         finally:

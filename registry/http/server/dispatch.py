@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import lru_cache, partial
 from inspect import isawaitable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor.raft.errors import NotLeader
 from lictor.registry.compat.url import parse_query
@@ -49,8 +49,6 @@ from .resolve import READY, RouteResolver, probe_route, unsupported_method
 from .responder import LARGE_RESPONSE, Present, Responder
 from .response_cache import MAX_KEY, ResponseCache
 from .work import Pending, Work, finished, through_stages
-
-T = TypeVar("T")
 
 MAX_CONTEXTS: Final = 1024
 """Tokens whose scoped backend is kept. It holds no permissions."""
@@ -377,7 +375,7 @@ class Dispatcher:
         written = partial(self._responder.result, request, present)
         return self._responder.later(request, change, written)
 
-    def _shielded(self, change: Awaitable[T]) -> asyncio.Future[T]:
+    def _shielded[T](self, change: Awaitable[T]) -> asyncio.Future[T]:
         """Run ``change`` to completion even if the client disconnects."""
         task = asyncio.ensure_future(change)
         self._writes.add(task)

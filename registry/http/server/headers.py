@@ -68,7 +68,7 @@ class _Fields:
         fields = cls()
         try:
             fields.parser.feed_data(b"PUT / HTTP/1.%b\r\n%b\r\n" % (minor, lines))
-        except (HttpParserError, HttpParserUpgrade):
+        except HttpParserError, HttpParserUpgrade:
             return None
         finally:
             del fields.parser  # a reference cycle

@@ -104,7 +104,7 @@ async def _named_servers(request: Request) -> Reader | None:
     """The servers of the datacenter that the body names, if that is another one."""
     try:
         found = await request.offload(msgspec.json.Decoder(_Destination).decode, request.body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None  # the handler reports it
     name = found.name or found.datacenter
     if not name or name == request.config.datacenter:

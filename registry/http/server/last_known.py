@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from msgspec import structs
 
@@ -28,8 +28,6 @@ from lictor.runtime.tasks import cancel_and_wait
 from .encode import Streamed
 from .response_cache import CONTACT
 from .work import Work, finished
-
-T = TypeVar("T")
 
 PARAMETER: Final = "last-known"
 EXCLUDED: Final = ("consistent", "max_stale", "cached", "at")
@@ -162,7 +160,7 @@ class KeepingBackend:
             self._copies.keep(self._secret, key, answer, confirmed_at=began - lag)
         return answer
 
-    async def _or_copy(
+    async def _or_copy[T](
         self, reading: Coroutine[object, None, T], find: Callable[[], tuple[T, float] | None]
     ) -> T:
         """The result of ``reading``, or a copy if an outage fails or delays it."""

@@ -200,7 +200,7 @@ def _effective_token(sent: Message) -> str:
     """The token that counts for ``sent``: ``?token`` takes precedence over the headers."""
     try:
         return parse_query(sent.target.partition("?")[2]).get("token") or sent.head.token
-    except (BadEscape, TooLarge):  # the request is refused when it is routed
+    except BadEscape, TooLarge:  # the request is refused when it is routed
         return ""
 
 

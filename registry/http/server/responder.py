@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import structlog
 
@@ -29,8 +29,6 @@ from .large_responses import LargeResponses
 from .metrics import HTTPMetrics
 from .request_log import redacted
 from .work import Pending, Work, finished
-
-T = TypeVar("T")
 
 Present: TypeAlias = Callable[[object], Reply]
 """Makes the reply from the result of a write."""
@@ -122,7 +120,7 @@ class Responder:
         turn = self._workers.admit(len(wire.body) // SENT_BYTES_PER_UNIT)
         return wire if turn is None else self.later(request, turn, lambda _: wire)
 
-    async def later(
+    async def later[T](
         self, request: Request, awaitable: Awaitable[T], then: Callable[[T], Work]
     ) -> Wire | Streamed:
         """Await ``awaitable`` and continue with ``then``."""

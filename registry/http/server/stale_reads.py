@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.registry.agent.cache import MAX_LAG, WATCH_INDEX
 from lictor.registry.agent.last_known import Key
@@ -102,7 +100,7 @@ class StaleBackend(KeepingBackend):
             except PermissionDenied:
                 self._copies.discard(self._secret, key)
                 raise
-            except (NoLeader, Unavailable):
+            except NoLeader, Unavailable:
                 if (found := self._find(key)) is None:
                     raise
             answer, age = found

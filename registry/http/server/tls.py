@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Final, cast
-
-from typing_extensions import override
+from typing import Final, cast, override
 
 from lictor.raft.transport.handshake import Rejected
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection

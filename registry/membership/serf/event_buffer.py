@@ -8,16 +8,14 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from lictor.registry.membership.errors import MalformedMessage
 
 MAX_PER_LAMPORT_TIME: Final = 64
 
-EntryT = TypeVar("EntryT", bound=Hashable)
 
-
-class RecentEntries(Generic[EntryT]):
+class RecentEntries[EntryT: Hashable]:
     """A ring of the last ``size`` Lamport times."""
 
     def __init__(self, size: int) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 import msgspec
@@ -30,8 +30,6 @@ from lictor.registry.model.records import (
 
 from . import bodies
 from .plan import AnyRecord, Key, Plan, Registration, key_of
-
-T = TypeVar("T")
 
 DUMP: Final = "/v1/internal/ui/nodes"
 """The only list that has nodes, instances and checks as of one moment."""
@@ -185,7 +183,7 @@ class ConsulCatalog:
         async with self._slots:
             return (await self._consul.read(target)).body
 
-    async def _read_as(self, target: str, kind: type[T]) -> T:
+    async def _read_as[T](self, target: str, kind: type[T]) -> T:
         return msgspec.json.decode(await self._read(target), type=kind)
 
     async def _put(self, target: str, body: bytes) -> Response:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -30,9 +30,6 @@ from .members import ConsulMembers, LictorMembers
 from .ownership import Decision, Facts, Step, decide
 from .plan import Key, Plan, StoredForms, plan, stored_forms
 from .records import NodeRecords
-
-T = TypeVar("T")
-
 
 MAX_STEPS: Final = 8
 REAP_POLL: Final = 0.1
@@ -121,7 +118,7 @@ class NodeSync:
         """Whether ``dumped`` differs from the last read of the node."""
         return self.digests.get(name) != (None if dumped is None else _digest(dumped))
 
-    async def compute(self, action: Callable[[], T]) -> T:
+    async def compute[T](self, action: Callable[[], T]) -> T:
         """The result of a pure ``action``, from another thread if it takes long."""
         try:
             with Budget(LOOP_BUDGET // 2):

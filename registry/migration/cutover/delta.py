@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,8 +27,6 @@ from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
 from . import lock_delays, snapshot
-
-T = TypeVar("T")
 
 BATCH_RECORDS: Final = 1_024
 BATCH_BYTES: Final = 256 << 10
@@ -221,7 +219,7 @@ def _with_own_checks(session: Session) -> Session:
     return msgspec.structs.replace(session, node_checks=of_node, service_checks=of_services)
 
 
-def _batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+def _batches[T](items: Iterable[T]) -> Iterator[tuple[T, ...]]:
     batch: list[T] = []
     size = 0
     for item in items:

@@ -86,7 +86,7 @@ def _steps(operations: object) -> list[_Step]:
 def _decode(body: bytes) -> Any:
     try:
         return msgspec.json.decode(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

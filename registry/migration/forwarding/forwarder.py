@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 import structlog
@@ -50,8 +50,6 @@ from .reads import Query, Reads
 from .revocations import revoke_copy, revoke_unknown
 from .slots import Shares
 from .write_gate import WriteGate
-
-T = TypeVar("T")
 
 log = structlog.get_logger("migration")
 
@@ -138,7 +136,7 @@ class Forwarder:
         query = Query("/v1/acl/token/self", translation.token_of(secret), self._accessor(secret))
         return (await reads.read(query, 0.0)).status == 200
 
-    async def _unless_stopped(self, work: Coroutine[object, None, T]) -> T | None:
+    async def _unless_stopped[T](self, work: Coroutine[object, None, T]) -> T | None:
         if self._is_stopped:
             work.close()
             return None
@@ -211,7 +209,7 @@ class Forwarder:
             return True
         try:
             return copy not in {"acl", "mesh"} or await revoke_copy(self._context, request, token)
-        except (RegistryError, RaftError):  # I4; the caller is told
+        except RegistryError, RaftError:  # I4; the caller is told
             return False
 
     async def _send(self, request: ForwardedRequest, token: str) -> Response:
@@ -237,7 +235,7 @@ class Forwarder:
         """Raise ``Unavailable`` unless this server still leads in ``term`` (I1)."""
         try:
             is_same = await self._confirm_leadership() == term
-        except (NoLeader, NotLeader):
+        except NoLeader, NotLeader:
             is_same = False
         if not is_same:
             raise Unavailable("leadership was lost while Consul executed the write")

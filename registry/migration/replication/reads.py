@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -20,9 +20,6 @@ from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.snapshots.consul.fields import Fields, Raw
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.state.store import State
-
-T = TypeVar("T")
-
 
 _split: Final = msgspec.json.Decoder(list[msgspec.Raw] | None).decode
 
@@ -61,7 +58,7 @@ async def require_management(consul: ConsulClient) -> tuple[str, int]:
     return token["AccessorID"], token["ModifyIndex"]
 
 
-async def computed(context: Context, function: Callable[[State], T]) -> T:
+async def computed[T](context: Context, function: Callable[[State], T]) -> T:
     """``function`` of the current state, from a thread."""
     fork = context.state.fork()
     try:
@@ -70,7 +67,7 @@ async def computed(context: Context, function: Callable[[State], T]) -> T:
         fork.release()
 
 
-async def aside(context: Context, action: Callable[[], T]) -> T:
+async def aside[T](context: Context, action: Callable[[], T]) -> T:
     """The result of ``action``, from a thread. It does not queue behind callers' requests."""
     return await context.runtime.offload(partial(offloaded, action))
 

@@ -221,7 +221,7 @@ def certificate_expiry(cert_pem: str) -> datetime | None:
     """When the chain stops being valid; ``None`` if that cannot be read."""
     try:
         chain = x509.load_pem_x509_certificates(cert_pem.encode())
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
     return min(each.not_valid_after_utc for each in chain)
 

@@ -165,6 +165,6 @@ async def _read_gossip_keys(consul: ConsulClient, agent: ConsulAgent) -> frozens
         return frozenset()
     try:
         rings = await consul.read_json("/v1/operator/keyring?local-only=true", list[_Keyring])
-    except (ConsulRefused, ConsulUnreachable):  # one silent member fails the whole list
+    except ConsulRefused, ConsulUnreachable:  # one silent member fails the whole list
         return None
     return frozenset(key for ring in rings for key in ring.keys)

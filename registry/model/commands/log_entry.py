@@ -55,8 +55,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 MAX_LEVELS: Final = 512
-"""Of nesting in an entry. Each server must decode it, and Python's own limit differs: under 1,000
-levels in 3.11, and whatever fits the thread's stack in 3.14.
+"""Of nesting in an entry. Each server must decode it, and Python's own limit is whatever fits the
+thread's stack, which differs between hosts.
 """
 _WRAPPING: Final = b"\x91" * (1024 - MAX_LEVELS)  # one-element arrays; msgpack reads 1,024 levels
 

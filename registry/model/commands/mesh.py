@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, AnyEntry
 from lictor.connect.intentions.flows import Flow

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-
-from typing_extensions import override
+from typing import override
 
 from lictor.registry.model.audit import record_name
 from lictor.registry.model.prepared_query import PreparedQuery

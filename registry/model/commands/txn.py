@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter
-from typing import TypeAlias, cast
+from typing import TypeAlias, cast, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.model.records import HealthCheck, Node, NodeService
 

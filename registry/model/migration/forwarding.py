@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias, override
 
 import msgspec
-from typing_extensions import override
 
 Copy: TypeAlias = Literal["acl", "mesh", "queries", "ca", "catalog"]
 

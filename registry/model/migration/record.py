@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
-
-from typing_extensions import override
+from typing import Final, Literal, TypeAlias, override
 
 from lictor.registry.model.records import Record
 

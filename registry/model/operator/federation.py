@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import override
+
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.federation import FederationStatus, StreamState

@@ -6,7 +6,7 @@ Link names are resolved on read; dangling links are omitted.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -53,8 +53,6 @@ from lictor.registry.queries.token_resolver import EVERYTHING, Granted, resolve_
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
-
-HolderT = TypeVar("HolderT", ACLToken, ACLRole)
 
 
 def _require_tokens_here(caller: Caller) -> None:
@@ -269,7 +267,7 @@ def _find(view: View, table: Table[Any], id_: str, name: str) -> Any:
     return next(iter(view.by(table, "name", name.lower())), None)
 
 
-def _named(view: View, holder: HolderT) -> HolderT:
+def _named[HolderT: (ACLToken, ACLRole)](view: View, holder: HolderT) -> HolderT:
     """``holder`` with the names of its links filled in."""
     spend(1)
     changes: dict[str, Any] = {"policies": _links(view, view.state.policies, holder.policies)}

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.model.questions.base import Meta, Question

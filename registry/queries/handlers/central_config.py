@@ -7,7 +7,7 @@ built-in sidecar computes the same from its HTTP reads;
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
@@ -20,8 +20,6 @@ from lictor.registry.model.records import (
     TransparentProxy,
     Upstream,
 )
-
-R = TypeVar("R", bound=Record)
 
 SERVICE_DEFAULTS_FIELDS: Final = (
     "max_inbound_connections",
@@ -113,7 +111,7 @@ def _non_default(record: Record) -> dict[str, Any]:
     }
 
 
-def _nearest(*layers: R) -> R:
+def _nearest[R: Record](*layers: R) -> R:
     """Each field from the first of ``layers`` that sets it."""
     values = {name: value for each in layers[::-1] for name, value in asdict(each).items() if value}
     return replace(layers[0], **values)

@@ -6,9 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Final, TypeVar
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.encoding import units_of
@@ -23,8 +21,6 @@ from lictor.registry.queries.rows import Key
 from lictor.registry.state.past import PastTable
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
-
-T = TypeVar("T")
 
 _KEY: Final = attrgetter("key")
 
@@ -181,7 +177,7 @@ def _any(_key: str) -> bool:
     return True
 
 
-def _first(found: Iterable[T], limit: int) -> list[T]:
+def _first[T](found: Iterable[T], limit: int) -> list[T]:
     return list(islice(found, limit) if limit > 0 else found)
 
 

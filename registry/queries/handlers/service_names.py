@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias
-
-from typing_extensions import override
+from typing import Any, Final, TypeAlias, override
 
 from lictor.registry.filter import CATALOG_SERVICE_FIELDS
 from lictor.registry.limits.budget import metered, ordered, spend

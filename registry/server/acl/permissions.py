@@ -56,7 +56,7 @@ def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
 
     try:
         identity = spiffe.parse(certificates.read_request(call.request).uri)
-    except (certificates.Unusable, spiffe.NotAnIdentity):
+    except certificates.Unusable, spiffe.NotAnIdentity:
         return  # the CA rejects it
     if isinstance(identity, spiffe.ServiceIdentity):
         acl.require_service(identity.service)

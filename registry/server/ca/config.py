@@ -7,10 +7,9 @@ so is the leniency: numbers may be strings, a bare number is nanoseconds, unknow
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.compat.durations import InvalidDuration, parse_ns
 from lictor.registry.compat.error_text import problem_list
@@ -93,7 +92,7 @@ def read(config: Mapping[str, Any] | None) -> ProviderConfig:
             found[field] = reader(value)
         except InvalidDuration as error:
             problems.append(f"'{name}': {error}")
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             problems.append(f"'{name}' must be {_EXPECTED[reader]}")
     if problems:
         listed = problem_list(problems)

@@ -270,5 +270,5 @@ class VaultClient:
     def _decode(content: bytes) -> _Response:
         try:
             return msgspec.json.decode(content or b"{}", type=_Response)
-        except (msgspec.DecodeError, RecursionError, UnicodeError):
+        except msgspec.DecodeError, RecursionError:
             raise VaultError("Vault: the response is not in Vault's format") from None

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, override
 from urllib.parse import urlsplit
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.errors import Refused
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import RegistryError

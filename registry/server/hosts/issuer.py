@@ -143,7 +143,7 @@ class Issuer:
             transport, _ = await self._network.connect_stream(
                 asyncio.Protocol, host, port, timeout=CALL_BACK_TIMEOUT
             )
-        except (OSError, InvalidAddress, ValueError):
+        except OSError, InvalidAddress, ValueError:
             return CalledBack(is_connected=False)
         transport.close()
         return CalledBack(is_connected=True)

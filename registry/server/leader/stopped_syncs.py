@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, cast
+from typing import Final, cast, override
 
 import msgspec
 import structlog
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model import sync_status as sync

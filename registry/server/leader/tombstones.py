@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
+from typing import Final, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands.cluster import ReapTombstones

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias, TypeVar, get_type_hints
+from typing import Any, Final, Literal, TypeAlias, get_type_hints
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Refused
@@ -16,8 +16,6 @@ from lictor.registry.model.operator.base import OperatorRequest
 from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.state.permissions.check import PermissionCheck, Requirement
 from lictor.registry.state.store import State
-
-Handler = TypeVar("Handler", bound=Callable[..., Awaitable[object]])
 
 Place: TypeAlias = Literal["leader", "any"]
 
@@ -64,7 +62,7 @@ def ignores_token(acl: PermissionCheck, request: object) -> None:
     del acl, request
 
 
-def operation(
+def operation[Handler: Callable[..., Awaitable[object]]](
     *,
     acl: Requirement,
     at: Place | Callable[[Any], Place],

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -40,8 +39,6 @@ from lictor.registry.state.permissions.check import PermissionCheck
 from .declarations import Sender, operation, public
 from .taps import TapEndpoint
 
-_Row = TypeVar("_Row", ServiceFigures, ProtocolStatus)
-
 
 def _may_report(acl: PermissionCheck, request: ReportProxy) -> None:
     """Require write on every service that the proxy speaks for; a gateway has several."""
@@ -76,7 +73,9 @@ def _visible_traffic(authorizer: Authorizer, result: Traffic) -> Traffic:
     return replace(result, edges=tuple(edges), protocols=protocols, hidden=hidden)
 
 
-def _readable(authorizer: Authorizer, rows: Iterable[_Row]) -> tuple[_Row, ...]:
+def _readable[Row: (ServiceFigures, ProtocolStatus)](
+    authorizer: Authorizer, rows: Iterable[Row]
+) -> tuple[Row, ...]:
     return tuple(it for it in metered(rows) if authorizer.allows("service", it.service, "read"))
 
 

@@ -194,7 +194,7 @@ class PromotionEndpoint:
         async def answers(address: str) -> bool:
             try:
                 await within(self._runtime.clock, TIMEOUT, pool.call(address, Status()))
-            except (OSError, RegistryError):
+            except OSError, RegistryError:
                 return False
             return True
 

@@ -217,7 +217,9 @@ def _figures(
     row = reading.rows[key]
     oldest, total = _recent(row, now)[0], _COUNTS.decode(row.counts)
     before = _COUNTS.decode(oldest.before)
-    requests, failures, client_errors, retried, cancelled, *buckets = map(sub, total, before)
+    requests, failures, client_errors, retried, cancelled, *buckets = map(
+        sub, total, before, strict=False
+    )
     latencies, fine = coarse(buckets), trimmed(buckets)
     p50, p95, p99 = (estimate(latencies, fine, share).value for share in (0.5, 0.95, 0.99))
     return BreakdownRow(

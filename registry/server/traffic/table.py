@@ -95,7 +95,9 @@ class TrafficWindow:
             if slots and now < slots[-1].opened + SLOT:
                 last = slots[-1]
                 packed = msgspec.msgpack.encode(summed((last.fine, edge.fine_latencies)))
-                last = last._replace(counts=tuple(map(add, last.counts, row)), packed=packed)
+                last = last._replace(
+                    counts=tuple(map(add, last.counts, row, strict=False)), packed=packed
+                )
                 slots = (*slots[:-1], last)
             else:
                 packed = msgspec.msgpack.encode(edge.fine_latencies)

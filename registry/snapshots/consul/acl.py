@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -46,8 +46,6 @@ from .fields import (
     time_ns,
 )
 from .policy_rules import UnsupportedRules, unsupported_rules
-
-Holder = TypeVar("Holder", ACLToken, ACLRole)
 
 DENY_ALL: Final = ACLPolicy(
     id="00000000-0000-4000-8000-00000000de11",
@@ -205,7 +203,7 @@ class ACLImporter:
                     yield f"its {kind} {quoted(name)} is not imported whole"
         yield from filter(None, map(templated_problem, holder.templated_policies))
 
-    def _stored(self, holder: Holder, problems: list[str]) -> Holder:
+    def _stored[Holder: (ACLToken, ACLRole)](self, holder: Holder, problems: list[str]) -> Holder:
         """``holder`` with its links by ID alone; with ``problems``, denied everything."""
         if not problems:
             return replace(holder, policies=tuple(Link(id=link.id) for link in holder.policies))

@@ -156,7 +156,7 @@ def fit_service(stored: Fields) -> Fitted:
 
 def service_of(fields: Fields) -> NodeService:
     """An instance in the form that a registration stores."""
-    stored = {"Tags": None, "Meta": None, **present(fields)}
+    stored: Fields = {"Tags": None, "Meta": None, **present(fields)}
     for upstream in stored["Proxy"].get("Upstreams", ()):
         upstream.setdefault("Config", None)
     service = msgspec.convert(stored, NodeService)

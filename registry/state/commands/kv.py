@@ -76,7 +76,7 @@ def set_keys(tx: Transaction, steps: Sequence[KeyOperation]) -> list[KVEntry] | 
         )
         for step, old in zip(steps, olds, strict=True)
     ]
-    is_changed = list(map(is_not, olds, news))
+    is_changed = list(map(is_not, olds, news, strict=True))
     tx.replace_all(
         table,
         list(compress(keys, is_changed)),

@@ -6,7 +6,7 @@ Shared by the transaction command and the read-only transaction question.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -18,7 +18,6 @@ from lictor.registry.model.records import UUID_TEXT, HealthCheck, KVEntry, Node,
 from lictor.registry.model.responses import OperationFailed, Settled
 from lictor.registry.state.view import View
 
-S = TypeVar("S")
 StepResult: TypeAlias = dict[str, Any]
 """One record keyed by its kind, such as ``{"KV": entry}``."""
 
@@ -28,7 +27,7 @@ KEY_WRITES: Final = frozenset(
 """The KV verbs that write. Any other verb, known or not, counts as a read."""
 
 
-def settle(steps: Sequence[S], carry_out: Callable[[S], Iterable[StepResult]]) -> Settled:
+def settle[S](steps: Sequence[S], carry_out: Callable[[S], Iterable[StepResult]]) -> Settled:
     """Run every operation, even after a failure, so that all errors are reported."""
     results: list[StepResult] = []
     errors: list[OperationFailed] = []

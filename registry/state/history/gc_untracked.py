@@ -13,9 +13,7 @@ import gc
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 CONTAINERS: Final = frozenset({list, dict, set, frozenset, tuple, deque})
 OWNERS: Final = ("lictor.registry.state.", "sortedcontainers.")
@@ -32,7 +30,7 @@ _untrack: Final = (
 )
 
 
-def untracked(items: Iterable[T]) -> list[T]:
+def untracked[T](items: Iterable[T]) -> list[T]:
     """An untracked list of ``items``. None may refer back to it: the cycle would leak."""
     made: list[T] = []
     if _untrack is not None:
@@ -49,13 +47,8 @@ def untrack_rows(state: object) -> Iterator[int]:
     """
     if _untrack is None:
         return
-    done = []
     for container in _large_containers(state):
         yield from _untrack_nested(container, MAX_DEPTH)
-        if not gc.is_tracked(container):
-            done.append(container)
-    for container in done:  # before Python 3.14, a dict is tracked again when it gets a list
-        _untrack(container)
 
 
 def _large_containers(state: object) -> list[object]:

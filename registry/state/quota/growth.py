@@ -7,7 +7,7 @@ what it adds: commands that are in flight together could all claim the same dele
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -64,8 +64,6 @@ from lictor.registry.state.table import Table
 
 from .owners import Category, Name, catalog_name
 
-R = TypeVar("R")
-
 STATUSES: Final = frozenset({"", PASSING, WARNING, CRITICAL})
 """The catalog accepts other texts too, and each makes an index entry."""
 
@@ -106,7 +104,7 @@ def with_short_outputs(state: State, command: Command) -> Command:
     return command
 
 
-def _added(table: Table[R], record: R) -> int:
+def _added[R](table: Table[R], record: R) -> int:
     old = table.rows.get(table.key_of(record))
     if old is None:
         return table.size_of(record)
@@ -278,7 +276,7 @@ def of_intentions(state: State, write: SetServiceIntentions) -> Iterator[Growth]
     yield Growth("config", _added(state.intentions, entry), may_deny=may_deny)
 
 
-def _new_acl_record(table: Table[R], record: R, name: Name = ("", "")) -> Iterator[Growth]:
+def _new_acl_record[R](table: Table[R], record: R, name: Name = ("", "")) -> Iterator[Growth]:
     """Any update of an ACL record may be a revocation."""
     if table.key_of(record) not in table.rows:
         yield Growth("acl", table.size_of(record), name)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import errno
 import socket
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, override
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
-from typing_extensions import override
 
 from .async_client import AsyncClient
 from .core.balancer import MAX_ATTEMPTS, target_of

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from os import PathLike
-from typing import Self, TypeVar, Unpack
+from typing import Self, Unpack
 
 from .core.api import Async
 from .core.client import BaseClient
@@ -23,8 +23,6 @@ from .options import TIMEOUT, USER_AGENT, Options, connection_settings, this_pro
 from .tasks import AsyncLostEvent, TaskDriver
 from .threads import ThreadDriver
 from .turns import Turns
-
-T = TypeVar("T")
 
 
 class AsyncClient(BaseClient[Async]):
@@ -123,7 +121,7 @@ class AsyncClient(BaseClient[Async]):
         )
         return AsyncHold(f"lock({name!r})", self._tasks, make)
 
-    async def settings(
+    async def settings[T](
         self,
         prefix: str,
         model: type[T],

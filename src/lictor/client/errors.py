@@ -5,9 +5,7 @@ from __future__ import annotations
 import copyreg
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from lictor import phrases
 from lictor.error_classifier import code_of_response, code_of_transaction

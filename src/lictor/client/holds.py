@@ -12,7 +12,7 @@ import threading
 import warnings
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from .core.steps import Resource
 
@@ -20,12 +20,8 @@ if TYPE_CHECKING:
     from .tasks import TaskDriver
     from .threads import ThreadDriver
 
-T = TypeVar("T")
-R = TypeVar("R")
-P = ParamSpec("P")
 
-
-class _Uses(Generic[R]):
+class _Uses[R]:
     """The function that ends each running use of ``what``, by its thread or task."""
 
     def __init__(self, what: str, current: Callable[[], object]) -> None:
@@ -58,7 +54,7 @@ class _Uses(Generic[R]):
         return os.getpid(), self._current()
 
 
-class Hold(Generic[T]):
+class Hold[T]:
     """A lock or a registration: for a ``with`` block, or for each call of a decorated function."""
 
     def __init__(self, what: str, driver: ThreadDriver, make: Callable[[], Resource[T]]) -> None:
@@ -84,7 +80,7 @@ class Hold(Generic[T]):
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Hold it during each call. Raises TypeError for a coroutine or generator function."""
         self._uses.was_used = True
         if (
@@ -105,7 +101,7 @@ class Hold(Generic[T]):
         return holding
 
 
-class AsyncHold(Generic[T]):
+class AsyncHold[T]:
     """:class:`Hold` for ``async with`` and for coroutine functions."""
 
     def __init__(self, what: str, driver: TaskDriver, make: Callable[[], Resource[T]]) -> None:
@@ -133,7 +129,9 @@ class AsyncHold(Generic[T]):
     async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
-    def __call__(self, function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+    def __call__[**P, R](
+        self, function: Callable[P, Awaitable[R]]
+    ) -> Callable[P, Coroutine[Any, Any, R]]:
         """Hold it during each call. Raises TypeError for anything but a coroutine function."""
         self._uses.was_used = True
         if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, override
 from weakref import WeakKeyDictionary
 
 import httpx
-from typing_extensions import override
 
 VerifiedNames: TypeAlias = WeakKeyDictionary[Any, tuple[bytes, str]]
 """For each network stream of a pool, its address and the name that it verified."""

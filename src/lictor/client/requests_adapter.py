@@ -7,10 +7,8 @@ from collections.abc import Sequence
 from copy import copy
 from functools import partial
 from itertools import cycle
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, override
 from urllib.parse import urlsplit
-
-from typing_extensions import override
 
 from .core.balancer import MAX_ATTEMPTS, target_of
 from .core.records import Instance

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from os import PathLike
-from typing import Self, TypeVar, Unpack
+from typing import Self, Unpack
 
 from .core.api import Sync
 from .core.client import BaseClient
@@ -21,8 +21,6 @@ from .http.pool import MAX_CONNECTIONS
 from .options import TIMEOUT, USER_AGENT, Options, connection_settings, this_process
 from .threads import LostEvent, ThreadDriver
 from .turns import Turns
-
-T = TypeVar("T")
 
 
 class Client(BaseClient[Sync]):
@@ -132,7 +130,7 @@ class Client(BaseClient[Sync]):
         )
         return Hold(f"lock({name!r})", self._threads, make)
 
-    def settings(
+    def settings[T](
         self,
         prefix: str,
         model: type[T],

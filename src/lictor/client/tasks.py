@@ -10,9 +10,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from math import inf
 from random import SystemRandom
-from typing import Any, Final, Generic, Literal, Protocol, Self, TypeVar
-
-from typing_extensions import override
+from typing import Any, Final, Literal, Protocol, Self, override
 
 from lictor.runtime.watchdog import now
 
@@ -35,8 +33,6 @@ from .core.watch import BlockingQuery
 from .errors import ClientClosed
 from .http.messages import Query
 from .turns import Ticket
-
-T = TypeVar("T")
 
 _RANDOM: Final = SystemRandom()
 
@@ -89,7 +85,7 @@ class TaskGroup:
         self.holder: weakref.ref[asyncio.Task[Any]] | None = None
         """The task that acquired the resource which these steps maintain."""
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Run ``steps`` in this task."""
         resume: Callable[[Any], Effect] = steps.send
         result: object = None
@@ -105,7 +101,7 @@ class TaskGroup:
                 except Exception as error:  # noqa: BLE001  (it is raised inside ``steps``)
                     resume, result = steps.throw, error
 
-    def start(self, steps: Steps[T]) -> asyncio.Task[T]:
+    def start[T](self, steps: Steps[T]) -> asyncio.Task[T]:
         """Run ``steps`` in a new task, whose result the caller takes."""
         task = asyncio.create_task(self.run(steps), name="lictor-client")
         self._tasks.add(task)
@@ -218,17 +214,17 @@ class TaskDriver:
         self._groups.add(group := self._new_group())
         return group
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """The result of ``steps``, which spawn nothing."""
         self._require_open()
         return await self._new_group().run(steps)
 
-    def watch(self, query: BlockingQuery[T]) -> TaskWatch[T]:
+    def watch[T](self, query: BlockingQuery[T]) -> TaskWatch[T]:
         """An iterator over the results of ``query``."""
         return TaskWatch(self.group, query)
 
     @asynccontextmanager
-    async def hold(self, resource: Resource[T]) -> AsyncIterator[T]:
+    async def hold[T](self, resource: Resource[T]) -> AsyncIterator[T]:
         """Hold ``resource`` until the block ends or the client is closed."""
         opened, release = await self.acquire(resource)
         try:
@@ -236,7 +232,7 @@ class TaskDriver:
         finally:
             await release()
 
-    async def acquire(self, resource: Resource[T]) -> tuple[T, Callable[[], Awaitable[None]]]:
+    async def acquire[T](self, resource: Resource[T]) -> tuple[T, Callable[[], Awaitable[None]]]:
         """Open ``resource``; return its value, and what releases it before :meth:`close` does."""
         group = self.group()
         self._resources[group] = resource
@@ -326,7 +322,7 @@ class TaskFollower:
         elif not self._group.is_cancelled and self._has_died():
             try:
                 self._successor = self._fallbacks.pop()(self._steps)
-            except (IndexError, ClientClosed):
+            except IndexError, ClientClosed:
                 return
             self._group.cancel()
             if self._is_stopped:  # by another thread, meanwhile
@@ -351,7 +347,7 @@ class TaskFollower:
             return False
 
 
-class TaskWatch(Generic[T]):
+class TaskWatch[T]:
     """See ``AsyncWatch``. A query outlives a cancelled wait for it, so no result is lost."""
 
     def __init__(self, new_group: Callable[[], TaskGroup], query: BlockingQuery[T]) -> None:

@@ -14,9 +14,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, Self, TypeVar
-
-from typing_extensions import override
+from typing import Any, Final, Self, override
 
 from lictor.runtime.watchdog import now
 
@@ -29,8 +27,6 @@ from .http.base import ANSWER_TIMEOUT
 from .http.blocking import HTTPClient
 from .http.connections import Cancellation, Cancelled, is_green
 from .http.pool import is_pooled
-
-T = TypeVar("T")
 
 THREAD_NAME: Final = "lictor-client"
 JOIN_TIMEOUT: Final = 1.0
@@ -95,7 +91,7 @@ class ThreadGroup:
         """Whether it belongs to a parent process."""
         return self._pid != os.getpid()
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """Run ``steps`` in this thread. Raises Cancelled."""
         resume: Callable[[Any], Effect] = steps.send
         result: object = None
@@ -208,18 +204,18 @@ class ThreadDriver:
             self._groups.add(group := ThreadGroup(self._http, self._timeout))
         return group
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """The result of ``steps``, which spawn nothing."""
         forks.notice()
         self._require_open()
         return ThreadGroup(self._http, self._timeout).run(steps)
 
-    def watch(self, query: BlockingQuery[T]) -> ThreadWatch[T]:
+    def watch[T](self, query: BlockingQuery[T]) -> ThreadWatch[T]:
         """An iterator over the results of ``query``."""
         return ThreadWatch(self, query)
 
     @contextmanager
-    def hold(self, resource: Resource[T]) -> Iterator[T]:
+    def hold[T](self, resource: Resource[T]) -> Iterator[T]:
         """Hold ``resource`` until the block ends or the client is closed."""
         opened, release = self.acquire(resource)
         try:
@@ -227,7 +223,7 @@ class ThreadDriver:
         finally:
             release()
 
-    def acquire(self, resource: Resource[T]) -> tuple[T, Callable[[], None]]:
+    def acquire[T](self, resource: Resource[T]) -> tuple[T, Callable[[], None]]:
         """Open ``resource``; return its value, and what releases it before :meth:`close` does."""
         group = self.group()
         try:
@@ -344,7 +340,7 @@ class ThreadFollower:
             forks.when_threads_are_safe(partial(group.spawn, self._steps()))
 
 
-class ThreadWatch(Generic[T]):
+class ThreadWatch[T]:
     """See ``Watch``. Its queries run in the thread that iterates."""
 
     def __init__(self, driver: ThreadDriver, query: BlockingQuery[T]) -> None:
@@ -363,7 +359,7 @@ class ThreadWatch(Generic[T]):
             if self._group.is_inherited:
                 self._group = self._driver.group()
             return self._group.run(self._query.next())
-        except (Cancelled, ClientClosed):
+        except Cancelled, ClientClosed:
             raise StopIteration from None
 
     def __enter__(self) -> Self:

@@ -66,7 +66,7 @@ def only_signing(
 def _is_for_agent(request: str) -> bool:
     try:
         identity = spiffe.parse(certificates.read_request(request).uri)
-    except (certificates.Unusable, spiffe.NotAnIdentity):
+    except certificates.Unusable, spiffe.NotAnIdentity:
         return False
     return isinstance(identity, spiffe.AgentIdentity)
 

@@ -16,10 +16,9 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext, SSLError
-from typing import Final, cast
+from typing import Final, cast, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close_gracefully
 from lictor.runtime.descriptors import DescriptorBudget, Priority, ceiling, open_file_limit

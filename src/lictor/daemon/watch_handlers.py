@@ -19,12 +19,11 @@ import urllib.request
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, override
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 import msgspec
 import structlog
-from typing_extensions import override
 
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.credentials import Credentials

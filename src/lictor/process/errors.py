@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-
-from typing_extensions import override
+from typing import override
 
 from lictor.client.errors import AgentError, BadConnectionSettings
 

@@ -5,11 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-from typing_extensions import override
-
-T = TypeVar("T")
+from typing import Any, override
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -20,7 +16,7 @@ class _Loop(asyncio.SelectorEventLoop):
         super().close()
 
 
-def run_main(main: Coroutine[Any, Any, T]) -> T:
+def run_main[T](main: Coroutine[Any, Any, T]) -> T:
     """As :func:`asyncio.run`, in the main thread."""
     with asyncio.Runner(loop_factory=_Loop) as runner:
         return runner.run(main)

@@ -24,6 +24,6 @@ def _is_journal(stream: TextIO) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # it is closed, or no file
+    except OSError, ValueError:  # it is closed, or no file
         return False
     return journal == f"{status.st_dev}:{status.st_ino}"

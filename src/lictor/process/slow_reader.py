@@ -28,7 +28,7 @@ class SlowReader:
             self._left, self._renew_at = MAX_WAIT, began + PERIOD
         try:
             self._is_stopped = not select.select([], [stream], [], self._left)[1]
-        except (OSError, TypeError, ValueError):  # it is in memory or closed, so it cannot block
+        except OSError, TypeError, ValueError:  # it is in memory or closed, so it cannot block
             return True
         self._left = max(self._left - (monotonic() - began), 0.0)
         return not self._is_stopped

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 import structlog
 
@@ -24,8 +24,6 @@ from lictor.runtime.os_text import open_error
 
 from .options import LoginPlan
 
-T = TypeVar("T")
-
 log = structlog.get_logger("run")
 
 INTERVAL: Final = 5.0
@@ -37,7 +35,7 @@ OVERLAP: Final = 5.0
 class Send(Protocol):
     """Runs steps at the agent."""
 
-    async def __call__(self, steps: Steps[T], token: str, /) -> T:
+    async def __call__[T](self, steps: Steps[T], token: str, /) -> T:
         """The result of ``steps``, whose requests carry ``token``; none if it is empty."""
 
 

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -23,8 +22,6 @@ from .login import Login
 from .options import LoginPlan, RunFailed
 from .waiting import Deadline
 
-T = TypeVar("T")
-
 
 @asynccontextmanager
 async def logged_in(
@@ -32,7 +29,7 @@ async def logged_in(
 ) -> AsyncIterator[tuple[Login, AgentAddress]]:
     """A login for the block, and ``address`` with its token file. Raises RunFailed."""
 
-    async def send(steps: Steps[T], token: str) -> T:
+    async def send[T](steps: Steps[T], token: str) -> T:
         settings = replace(address.settings, token=token)
         async with aclosing(AgentLink(replace(address, settings=settings), runtime)) as agent:
             return await agent.driver.run(steps)

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Final
 import lictor.process.structlog_import  # noqa: F401
 
 # isort: split
+from typing import override
+
 import msgspec
 import structlog
-from typing_extensions import override
 
 from lictor.client.errors import ClientError, PermissionDenied
 from lictor.client.http.agent_socket import is_default

@@ -10,11 +10,9 @@ import os
 import stat
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from .backoff import Backoff
-
-T = TypeVar("T")
 
 POLL_INTERVAL: Final = 0.5
 """Seconds between two looks at the files, for a process that has no request to trigger one."""
@@ -48,7 +46,7 @@ def file_stamps(paths: Iterable[FilePath]) -> Stamps:
 def _status(path: FilePath) -> os.stat_result | None:
     try:
         return os.stat(path)  # noqa: PTH116 - runs for each request, and a Path costs more than it
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -83,7 +81,7 @@ def decode_secret(content: bytes) -> str:
     return secret
 
 
-class FollowedFiles(Generic[T]):
+class FollowedFiles[T]:
     """The result of ``load``, which is called again whenever one of ``paths`` has changed.
 
     ``paths`` may be a function, for a file that names others. An error of the first ``load`` is
@@ -113,7 +111,7 @@ class FollowedFiles(Generic[T]):
         stamps = file_stamps(self._paths())
         try:
             return stamps, self._load()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             later = file_stamps(self._paths())
             if later == stamps or _STREAM in stamps.values():
                 raise

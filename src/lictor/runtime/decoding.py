@@ -9,11 +9,9 @@ from __future__ import annotations
 import os
 import threading
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-T = TypeVar("T")
 
 _LOCK: Final = threading.RLock()
 if hasattr(os, "register_at_fork"):  # the client also runs on Windows
@@ -22,7 +20,7 @@ if hasattr(os, "register_at_fork"):  # the client also runs on Windows
     )
 
 
-def compiled(shape: T) -> T:
+def compiled[T](shape: T) -> T:
     """``shape``, once msgspec has compiled every class in it."""
     _compile(shape)
     return shape

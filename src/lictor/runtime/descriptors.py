@@ -13,17 +13,15 @@ import os
 import resource
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Final, TypeVar, cast
+from typing import Final, cast, override
 from weakref import WeakKeyDictionary
 
 import structlog
-from typing_extensions import override
 
 from .interfaces import Clock, Listener, Network
 
 log = structlog.get_logger("agent")
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 MIN_RESERVE: Final = 4
 MAX_RESERVE: Final = 64
@@ -176,14 +174,14 @@ class _BudgetedNetwork:
             lambda: _Admission(factory, self._budget, self._priority), host, port, backlog=backlog
         )
 
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         connected = await self._network.connect_stream(factory, host, port, timeout=timeout)
         self._admit_outbound(connected[0])
         return connected
 
-    async def connect_datagrams(
+    async def connect_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int
     ) -> tuple[asyncio.DatagramTransport, ProtocolT]:
         connected = await self._network.connect_datagrams(factory, host, port)

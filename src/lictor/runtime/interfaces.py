@@ -13,12 +13,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import BinaryIO, Protocol, TypeVar, runtime_checkable
+from typing import BinaryIO, Protocol, runtime_checkable
 
 from .cache_budget import CacheBudget
-
-T = TypeVar("T")
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 
 class Clock(Protocol):
@@ -95,7 +92,7 @@ class Network(Protocol):
         file is removed when its listener is closed.
         """
 
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """Connect to ``host:port``.
@@ -104,7 +101,7 @@ class Network(Protocol):
             OSError: refused, unreachable, or ``timeout`` seconds passed (``TimeoutError``).
         """
 
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         """Receive datagrams on ``host:port`` (``port`` 0 picks a free one).
@@ -112,7 +109,7 @@ class Network(Protocol):
         Several ``shared`` sockets may bind one address; the peers are distributed among them.
         """
 
-    async def connect_datagrams(
+    async def connect_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int
     ) -> tuple[asyncio.DatagramTransport, ProtocolT]:
         """A datagram endpoint whose peer is ``host:port``."""
@@ -179,17 +176,17 @@ class Disk(Protocol):
     def free_bytes(self, path: Path) -> int:
         """Bytes that can still be written below ``path``."""
 
-    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``, which blocks, on the storage thread; calls run in the order made."""
 
-    async def run_aside(self, action: Callable[[], T]) -> T:
+    async def run_aside[T](self, action: Callable[[], T]) -> T:
         """Run a long ``action`` on a second thread; calls run in the order made."""
 
 
 class Offload(Protocol):
     """Runs long computations beside the event loop."""
 
-    async def __call__(self, action: Callable[[Callable[[], None]], T], /) -> T:
+    async def __call__[T](self, action: Callable[[Callable[[], None]], T], /) -> T:
         """The result of ``action``, which must not touch what the loop changes.
 
         It is given a function to call every few milliseconds. That lets the loop catch up, and
@@ -197,7 +194,7 @@ class Offload(Protocol):
         """
 
 
-async def run_inline(action: Callable[[Callable[[], None]], T]) -> T:
+async def run_inline[T](action: Callable[[Callable[[], None]], T]) -> T:
     """An :class:`Offload` without threads, for simulations: computing takes no time."""
     return action(lambda: None)
 

@@ -164,7 +164,7 @@ def _pem(file: str | None) -> bytes:
 
 
 def _tls_context(authority: bytes, chain: bytes, key: bytes, *, verify: bool) -> ssl.SSLContext:
-    """A context without the strict checks of Python 3.13, which older clusters' CAs fail."""
+    """A context without Python's strict checks, which older clusters' CAs fail."""
     context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=verify)
     # urllib3 then matches the name itself. Version 1 gives OpenSSL none for an IP address.
     context.check_hostname = False

@@ -6,20 +6,15 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from math import inf
 from threading import Lock
-from typing import Final, Generic, TypeVar
-
-from typing_extensions import override
+from typing import Final, override
 
 from .cache_budget import SWEEP_INTERVAL, Account, CacheBudget
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 ENTRY_BYTES: Final = 200
 """Estimated bytes of an entry of a :class:`SizedLRU`, besides its name and value."""
 
 
-class LRUMap(OrderedDict[K, V]):
+class LRUMap[K, V](OrderedDict[K, V]):
     """At most ``limit`` keys, the oldest first; a key beyond that evicts the oldest.
 
     Only :meth:`put` and ``move_to_end`` count as a use. A lookup or an assignment leaves a key in
@@ -42,7 +37,7 @@ class LRUMap(OrderedDict[K, V]):
         self[key] = value
 
 
-class SizedLRU(Generic[V]):
+class SizedLRU[V]:
     """The latest value for each name, within a total size; the oldest is dropped. Thread-safe.
 
     In a budget, a value is also dropped about ``max_age`` seconds after it was put.

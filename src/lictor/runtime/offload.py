@@ -12,9 +12,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Event, Thread
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 TIME_SLICE: Final = 0.005
 """Seconds for which a computation runs before it waits for the loop."""
@@ -36,7 +34,7 @@ def _join_threads() -> None:
             thread.join(EXIT_TIMEOUT)
 
 
-async def offload(action: Callable[[Callable[[], None]], T], *, now: Callable[[], float]) -> T:
+async def offload[T](action: Callable[[Callable[[], None]], T], *, now: Callable[[], float]) -> T:
     """See :class:`~.interfaces.Offload`."""
     job = _Job(action, now)
     Thread(target=job.run, name=THREAD_NAME, daemon=True).start()
@@ -47,7 +45,7 @@ async def offload(action: Callable[[Callable[[], None]], T], *, now: Callable[[]
     return job.result()
 
 
-class _Job(Generic[T]):
+class _Job[T]:
     def __init__(self, action: Callable[[Callable[[], None]], T], now: Callable[[], float]) -> None:
         self._action = action
         self._loop = asyncio.get_running_loop()

@@ -11,19 +11,16 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import compress, count, repeat
 from operator import is_not, ne, not_
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import msgspec
-
-S = TypeVar("S")
-T = TypeVar("T")
 
 SORT_ABOVE: Final = 256
 """Changed items beyond which a projection is sorted again, instead of placing each."""
 
 
-class Edit(msgspec.Struct, Generic[T], frozen=True):
+class Edit[T](msgspec.Struct, frozen=True):
     """The difference between two versions of a list. A changed item is removed and added."""
 
     removed: Sequence[int]
@@ -43,13 +40,13 @@ class Edit(msgspec.Struct, Generic[T], frozen=True):
         return items
 
 
-def edit_between(old: Sequence[T], new: Sequence[T], *, by_value: bool = False) -> Edit[T]:
+def edit_between[T](old: Sequence[T], new: Sequence[T], *, by_value: bool = False) -> Edit[T]:
     """The edit that turns ``old`` into ``new``. Items are compared by identity, or ``by_value``."""
     if old is new:
         return Edit((), ())
     differ, shorter = ne if by_value else is_not, min(len(old), len(new))
-    start = next(compress(count(), map(differ, old, new)), shorter)
-    end = next(compress(count(), map(differ, reversed(old), reversed(new))), shorter)
+    start = next(compress(count(), map(differ, old, new, strict=False)), shorter)
+    end = next(compress(count(), map(differ, reversed(old), reversed(new), strict=False)), shorter)
     end = min(end, shorter - start)
     middle = new[start : len(new) - end]
     before: Sequence[object] = old[start : len(old) - end]
@@ -66,7 +63,7 @@ def edit_between(old: Sequence[T], new: Sequence[T], *, by_value: bool = False) 
     )
 
 
-class Projection(Generic[T]):
+class Projection[T]:
     """The results of a conversion of each item of ``source``. Immutable; see :func:`project`."""
 
     __slots__ = ("__weakref__", "converted", "source", "values")
@@ -86,7 +83,7 @@ _in_use: Final[WeakValueDictionary[Hashable, Projection[Any]]] = WeakValueDictio
 """By the identity of the source, which the projection keeps alive, and by the conversion."""
 
 
-def project(
+def project[S, T](
     source: Sequence[S],
     convert: Callable[[S], T | None],
     earlier: Projection[T] | None = None,
@@ -121,7 +118,7 @@ def _results(converted: Sequence[Any]) -> Iterator[Any]:
     return compress(converted, map(is_not, converted, repeat(None)))
 
 
-def _placed(
+def _placed[T](
     ordered: Sequence[T], gone: Iterable[T], new: Iterable[T], key: Callable[[T], Any]
 ) -> tuple[T, ...]:
     values = list(ordered)

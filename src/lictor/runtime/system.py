@@ -14,7 +14,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from random import Random
 from threading import Thread
-from typing import Any, BinaryIO, TypeVar, cast
+from typing import Any, BinaryIO, cast
 
 from .directories import make_directory, sync_directory, sync_file
 from .interfaces import BoundListener, Listener, Network, Runtime
@@ -37,9 +37,6 @@ UNACKNOWLEDGED = 5.0
 Without it, the retransmission backoff would stall a stream for a minute after a minute's partition.
 """
 
-T = TypeVar("T")
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
-
 
 class SystemClock:
     """The monotonic clock and the wall clock, bound directly: every request reads them."""
@@ -53,7 +50,7 @@ class SystemClock:
         """Whether there are more runnable threads than processors. Linux only: proc(5)."""
         try:
             runnable = int(LOAD.read_text().split()[3].partition("/")[0])
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return False
         return runnable > (os.cpu_count() or 1)
 
@@ -106,7 +103,7 @@ class _Worker:
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: Thread | None = None
 
-    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, action: Callable[[], T]) -> asyncio.Future[T]:
         if self._thread is None:
             self._thread = Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
@@ -140,12 +137,12 @@ def _call_on(loop: asyncio.AbstractEventLoop, action: Callable[..., None], *argu
         loop.call_soon_threadsafe(action, *arguments)
 
 
-def _resolve(future: asyncio.Future[T], result: T) -> None:
+def _resolve[T](future: asyncio.Future[T], result: T) -> None:
     if not future.done():
         future.set_result(result)
 
 
-def _fail(future: asyncio.Future[T], error: BaseException) -> None:
+def _fail[T](future: asyncio.Future[T], error: BaseException) -> None:
     if not future.done():
         future.set_exception(error)
 
@@ -232,11 +229,11 @@ class SystemDisk:
         status = os.statvfs(path)
         return status.f_bavail * status.f_frsize
 
-    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``, which blocks, on the storage thread; calls run in the order made."""
         return self._storage.run(action)
 
-    async def run_aside(self, action: Callable[[], T]) -> T:
+    async def run_aside[T](self, action: Callable[[], T]) -> T:
         """Run a long ``action`` on the second thread; calls run in the order made."""
         return await self._aside.run(action)
 
@@ -295,7 +292,7 @@ class SystemNetwork:
             _keep_alive(listening)  # accepted sockets inherit it
         return _stream_listener(server)
 
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """Connect to ``host:port``."""
@@ -315,7 +312,7 @@ class SystemNetwork:
             _set_tcp_option(stream, int(UNACKNOWLEDGED * 1e3), "TCP_USER_TIMEOUT")
         return transport, protocol
 
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         """Receive datagrams on ``host:port``."""
@@ -326,7 +323,7 @@ class SystemNetwork:
         address = transport.get_extra_info("sockname")[:2]
         return BoundListener(address, transport.close), transport, protocol
 
-    async def connect_datagrams(
+    async def connect_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int
     ) -> tuple[asyncio.DatagramTransport, ProtocolT]:
         """A datagram endpoint whose peer is ``host:port``, or the Unix socket at path ``host``."""

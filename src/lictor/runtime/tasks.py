@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Coroutine, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-class Abandonable(asyncio.Future[T]):
+class Abandonable[T](asyncio.Future[T]):
     """The result of work that has no task to cancel."""
 
     @abstractmethod
@@ -26,10 +23,10 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
     await asyncio.gather(*given, return_exceptions=True)
 
 
-def shield(work: Awaitable[T]) -> asyncio.Future[T]:
+def shield[T](work: Awaitable[T]) -> asyncio.Future[T]:
     """The outcome of ``work``, which goes on if the waiter is cancelled.
 
-    In Python 3.14, ``asyncio.shield`` then logs a traceback even for an error that others handle.
+    ``asyncio.shield`` would then log a traceback even for an error that others handle.
     """
     shared = asyncio.ensure_future(work)
     if shared.done():

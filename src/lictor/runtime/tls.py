@@ -15,14 +15,10 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
-
-from typing_extensions import override
+from typing import Any, Final, NamedTuple, TypeAlias, cast, override
 
 from .interfaces import Clock, Network
 from .logs.path_failures import NoAnswer
-
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 FIRST_BYTE: Final = 0x16
 """The first byte of every TLS stream: a handshake record. Source: RFC 8446, section 5.1."""
@@ -275,8 +271,6 @@ def describe_tls_error(error: Exception) -> str:
 Failed: TypeAlias = Callable[[Exception | None], None]
 """Called with the reason when a handshake fails."""
 
-StreamT = TypeVar("StreamT", bound=SecureStream)
-
 
 class Outgoing(NamedTuple):
     """The TLS settings of outbound streams."""
@@ -299,7 +293,7 @@ class SecuredNetwork:
         self.serve_datagrams = network.serve_datagrams
         self.connect_datagrams = network.connect_datagrams
 
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """Connect to ``host:port``.
@@ -328,7 +322,7 @@ class SecuredNetwork:
         return await open_secured(network, clock, secured, host, port, timeout=timeout), inner
 
 
-async def open_secured(
+async def open_secured[StreamT: SecureStream](
     network: Network,
     clock: Clock,
     secured: Callable[[Failed, Callable[[], None]], StreamT],

@@ -14,7 +14,7 @@ from typing import Final
 VERIFY_FLAGS: Final = ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VERIFY_X509_TRUSTED_FIRST
 """Every trusted certificate is a trust anchor, self-signed or not, as in Go's ``crypto/x509``.
 
-``VERIFY_X509_STRICT``, Python's default from 3.13 on, is off: it rejects a CA without a key usage
+``VERIFY_X509_STRICT``, Python's default, is off: it rejects a CA without a key usage
 extension, which is what a plain ``openssl req -x509`` makes.
 """
 

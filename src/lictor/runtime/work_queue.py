@@ -15,11 +15,9 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Generator, Hashable
 from types import coroutine
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
-T = TypeVar("T")
-
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """Work that yields wherever it may be interrupted. Each step takes milliseconds at most."""
 
 SLICE: Final = 0.02
@@ -37,7 +35,7 @@ RESUMED_AT_ONCE: Final = 256
 _DONE: Final = object()
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Run ``steps`` to their end without interruption."""
     try:
         while True:
@@ -76,7 +74,7 @@ class WorkQueue:
         self.submit(source, steps, size_bytes + DATAGRAM_OVERHEAD)
         return True
 
-    async def result(self, source: Hashable, steps: Steps[T]) -> T:
+    async def result[T](self, source: Hashable, steps: Steps[T]) -> T:
         """:meth:`submit`, and wait for what ``steps`` return or raise. Cancelling ends them."""
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
@@ -137,7 +135,7 @@ class TaskThrottle:
         self._is_scheduled = False
 
     @coroutine
-    def run(self, source: Hashable, work: Awaitable[T]) -> Generator[Any, None, T]:
+    def run[T](self, source: Hashable, work: Awaitable[T]) -> Generator[Any, None, T]:
         """Await ``work``, which is only resumed while the slice lasts."""
         steps = work.__await__()
         error: BaseException | None = None

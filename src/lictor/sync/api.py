@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -17,8 +17,6 @@ from .errors import KubernetesError, SyncError
 from .external_names import Write
 from .objects import EndpointSlice, Metadata, Node, Object, Versioned
 from .term import log
-
-T = TypeVar("T")
 
 PAGE_SIZE: Final = 500
 TIMEOUT: Final = (5, 30)
@@ -62,7 +60,7 @@ class _Method(NamedTuple):
 _READ_IDENTITY: Final = _Method("read_namespace", ("kube-system",))
 
 
-def decode(body: bytes | msgspec.Raw, shape: type[T]) -> T:
+def decode[T](body: bytes | msgspec.Raw, shape: type[T]) -> T:
     """``body`` as ``shape``."""
     try:
         return msgspec.json.decode(body, type=compiled(shape))

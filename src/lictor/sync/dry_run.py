@@ -11,7 +11,6 @@ from lictor.client import Client
 from . import catalog_plan, external_names
 from .api import Kubernetes, decode
 from .errors import KubernetesError, Problem, report
-from .informer import T
 from .instances import Translator, source_of
 from .objects import EndpointSlice, Node, Service
 from .options import Options
@@ -37,7 +36,9 @@ def dry_run(
     return [*(f"differing flag: {flag}" for flag in flags), *report(changes, problems)]
 
 
-def _list(api: Kubernetes, kind: type[T], namespace: str) -> list[T]:
+def _list[T: (Service, EndpointSlice, Node)](
+    api: Kubernetes, kind: type[T], namespace: str
+) -> list[T]:
     return [decode(item, kind) for page in api.pages(kind, namespace) for item in page.items or ()]
 
 

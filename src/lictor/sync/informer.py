@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import threading
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .api import Kubernetes, decode
 from .errors import KubernetesError
 from .objects import EndpointSlice, Node, Pod, Service, Versioned
 from .term import Tasks, log
 
-T = TypeVar("T", Service, EndpointSlice, Node, Pod)
-
 GONE: Final = 410
 MIN_WATCH: Final = 0.5
 """Seconds from the start of one watch to the next, against a server that ends them at once."""
 
 
-class Informer(Generic[T]):
+class Informer[T: (Service, EndpointSlice, Node, Pod)]:
     """Follows ``kind`` in ``namespace``, or in all, and sets ``changed`` after each change.
 
     Only a complete list replaces the copy, so a failure never looks like a delete.

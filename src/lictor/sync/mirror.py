@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class Mirror(Generic[T]):
+class Mirror[T]:
     """Rows by ID. A read never undoes a write that it may have missed."""
 
     def __init__(self) -> None:

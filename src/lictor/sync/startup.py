@@ -6,9 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any, TypeVar
-
-from typing_extensions import override
+from typing import Any, override
 
 import lictor.process.structlog_import  # noqa: F401
 from lictor.client import Client, ClientError
@@ -21,8 +19,6 @@ from lictor.registry.compat.error_text import host_port
 from .errors import SyncError
 from .term import log
 
-T = TypeVar("T")
-
 
 class _ClientLog(logging.Handler):
     """Shows what the client's background work logs."""
@@ -33,7 +29,7 @@ class _ClientLog(logging.Handler):
 
 
 @contextmanager
-def started(
+def started[T](
     settings: ConnectionSettings,
     parse: Callable[..., T],
     *,

@@ -6,10 +6,9 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.client import Client, ClientClosed, ClientError, HeldLock, Op, TransactionFailed, Watch
 from lictor.runtime.backoff import Backoff
@@ -18,8 +17,6 @@ from .catalog_plan import MAX_OPERATIONS
 from .errors import Problem, SyncError
 from .health import Health
 from .metrics import SyncMetrics
-
-T = TypeVar("T")
 
 log = structlog.get_logger("sync")
 
@@ -78,7 +75,7 @@ class Tasks:
                     retries.succeeded()
                     if is_vital:
                         self.health.succeeded(task)
-        except (Ended, ClientClosed):
+        except Ended, ClientClosed:
             self.ended.set()
         except Exception as error:  # noqa: BLE001  (the main thread raises it)
             self.crash = error
@@ -105,7 +102,7 @@ class Term(Tasks):
             watch.close()
 
     @contextmanager
-    def watching(self, watch: Watch[T]) -> Iterator[Watch[T]]:
+    def watching[T](self, watch: Watch[T]) -> Iterator[Watch[T]]:
         """``watch``, which is closed when the block or the term ends."""
         self._watches.add(watch)
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor import phrases
 from lictor.client import Client, HealthCheck, InvalidRequest, NodeService, Op, Refused, Watch
@@ -34,9 +34,6 @@ from .options import Options
 from .owners import Owners
 from .probes import may_write_any
 from .term import REFUSAL_RETRY, Ended, Reporter, Term, log
-
-T = TypeVar("T")
-Row = TypeVar("Row")
 
 BATCH_WINDOW: Final = 0.05
 """Seconds between two passes, in which changes gather."""
@@ -85,7 +82,7 @@ class ToCatalog:
         self._term.repeat("watch the node's checks", checks)
         self._term.repeat("write to the catalog", self._step, is_vital=True)
 
-    def _audit(
+    def _audit[T, Row](
         self,
         open_watch: Callable[[str], Watch[T]],
         by_id: Callable[[T], dict[str, Row]],

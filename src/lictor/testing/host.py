@@ -15,7 +15,7 @@ from contextvars import Context
 from dataclasses import replace
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from lictor.daemon.assemble import start_agent
 from lictor.daemon.lifecycle import RunningAgent
@@ -29,8 +29,6 @@ from .agent import START_TIMEOUT
 from .logs import AgentLog
 from .network import Address, Port, ServerNetwork
 from .settings import tune_raft
-
-T = TypeVar("T")
 
 PORTS: Final = ("http", "dns", "server", "serf_lan", "serf_wan")
 
@@ -117,7 +115,7 @@ class Run:
             return
         self.join()  # raises the cause
 
-    def call(self, action: Callable[[RunningAgent], Awaitable[T]]) -> T:
+    def call[T](self, action: Callable[[RunningAgent], Awaitable[T]]) -> T:
         """The result of ``action``, which runs on the server's loop.
 
         Raises:

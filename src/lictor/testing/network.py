@@ -8,17 +8,14 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast, override
 from weakref import WeakKeyDictionary, WeakSet
-
-from typing_extensions import override
 
 from lictor.runtime.interfaces import BoundListener, Listener
 from lictor.runtime.system import SystemNetwork
 
 from .settings import HOST
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 Address = tuple[str, int]
 
 PORT_ATTEMPTS: Final = 20
@@ -149,7 +146,7 @@ class ServerNetwork(SystemNetwork):
         return BoundListener((host, port), server.close)
 
     @override
-    async def connect_stream(
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         peer = (host, port)
@@ -160,7 +157,7 @@ class ServerNetwork(SystemNetwork):
         raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
 
     @override
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         if port in self._ports:

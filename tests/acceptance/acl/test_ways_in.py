@@ -134,7 +134,7 @@ class Ways:
         def holds():
             try:
                 seen = ask(port, sent, context=context)[1]
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
             return seen is not None and arrived(seen)
 

@@ -34,7 +34,7 @@ def agent(tmp_path_factory):
 def leads(agent) -> bool:
     try:
         return bool(agent.request("GET", "/v1/status/leader").json())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 
@@ -141,7 +141,7 @@ def test_templated_policies_require_acl_read(client):
 def test_a_login_gets_the_bound_permissions_until_logout(client):
     acl, proof = (
         client.acl,
-        jwt.encode({"sub": "web", "nbf": 1, "exp": 2**32}, KEY, algorithm="ES256"),
+        jwt.encode({"sub": "web", "nbf": 1, "exp": 2**32}, jwt.Key.load(KEY, "ES256")),
     )
     acl.auth_method.create("ci", "jwt", config=TRUSTING)
     acl.auth_method.update("ci", "jwt", config=TRUSTING, max_token_ttl="1h")

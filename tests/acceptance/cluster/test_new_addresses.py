@@ -77,7 +77,7 @@ def readiness(agent):
     agent.check_running()
     try:
         return agent.request("GET", "/v1/lictor/ready", timeout=2.0).status
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0
 
 

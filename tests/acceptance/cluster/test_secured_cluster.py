@@ -219,7 +219,7 @@ def knock(port: int, secured: ssl.SSLContext | None) -> bytes:
         try:
             with secured.wrap_socket(stream) as inner:
                 return handshake_reply(inner)
-        except (ssl.SSLError, ConnectionResetError):
+        except ssl.SSLError, ConnectionResetError:
             return b""
 
 

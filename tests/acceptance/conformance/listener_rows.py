@@ -290,7 +290,7 @@ def test_unix_sockets_on_both_sides(mesh, tmp_path_factory):
                 connected.sendall(b"ping")
                 connected.shutdown(socket.SHUT_WR)
                 return connected.recv(10)
-            except (ConnectionError, FileNotFoundError):  # the stale file is being replaced
+            except ConnectionError, FileNotFoundError:  # the stale file is being replaced
                 return b""
 
     bound = {"LocalBindSocketPath": str(upstream), "LocalBindSocketMode": "0640"}

@@ -59,7 +59,7 @@ class Callers:
                     return False
                 secure.sendall(b"x")  # now the RBAC filter decides, too
                 return secure.recv(1) == b"x"
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
 
     def _ask(self, call):

@@ -187,7 +187,7 @@ def test_untrusted_peers_get_nothing_over_real_sockets(mesh, who):
         with dial(mesh.public["echo"]) as plain, context.wrap_socket(plain) as secured:
             secured.sendall(b"ping")
             answer = secured.recv(100)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         answer = b""
     assert answer == b""
     assert mesh.apps["echo"].accepted == before

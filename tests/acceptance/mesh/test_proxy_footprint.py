@@ -17,7 +17,7 @@ from support.sidecars import Sidecar, application, outcome, register
 
 pytestmark = pytest.mark.acceptance
 
-LIBRARIES = {"httptools", "lictor", "msgspec", "structlog", "typing_extensions"}
+LIBRARIES = {"httptools", "lictor", "msgspec", "structlog"}
 """Everything outside the standard library that an idle proxy may load."""
 REGISTRY = re.compile(r"lictor\.registry(\.(errors|compat.*|acl(\.auth(\.provider_keys)?)?))?")
 """The parts of the registry that it may load."""

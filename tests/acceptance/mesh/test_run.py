@@ -66,7 +66,7 @@ def test_the_program_gets_signals_but_no_token_and_its_death_is_ours(runs, tmp_p
 
 
 def test_python_variables_reach_the_program_and_do_not_affect_lictor(runs, tmp_path):
-    for library in ("click", "msgspec", "typing_extensions"):
+    for library in ("click", "msgspec"):
         (tmp_path / f"{library}.py").write_text("raise ImportError('for the program only')")
     variables = {"PYTHONPATH": str(tmp_path), "PYTHONWARNINGS": "error"}
     program = ("-wait-for-upstreams=false", "--", "printenv", *variables)

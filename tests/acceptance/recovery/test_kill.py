@@ -110,7 +110,7 @@ async def write_until_killed(agent: Agent, ledger: Ledger, worker: Worker, after
         connection = await Connection.open(agent)
         try:
             await worker(connection, ledger, share)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             assert agent.process is None, f"the connection broke by itself\n{agent.log()}"
         finally:
             connection.writer.transport.abort()

@@ -39,7 +39,7 @@ def within(seconds, condition):
 def succeeds(port, path="/", method="GET"):
     try:
         return get(port, path, method=method).status == 200
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
 
 

@@ -169,7 +169,7 @@ def test_an_answer_of_another_shape_is_an_error(agent):
 
 def test_a_response_that_is_not_text_is_an_error(agent):
     agent.answers["GET /v1/x"] = b'["\xff"]'
-    with pytest.raises(AgentError, match="Unexpected answer: 'utf-8' codec"):
+    with pytest.raises(AgentError, match=r"Unexpected answer: .*UTF-8"):
         client(agent.address).get("/v1/x").value()
 
 

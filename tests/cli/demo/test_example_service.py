@@ -43,7 +43,7 @@ def test_a_client_disconnect_is_not_logged(capsys):
         for error, expected in ((BrokenPipeError(), False), (ValueError("a bug"), True)):
             try:
                 raise error
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 service.handle_error(None, ("127.0.0.1", 1))
             assert ("a bug" in capsys.readouterr().err) is expected
 

@@ -60,7 +60,7 @@ def ask(headers=(), path="/", among=None, jwks=ISSUER.jwks, **fields):
         (ISSUER.token(), "(aud)"),
         (Issuer().token(aud="shop"), "signature"),
         (jwt.encode({"iss": "bakery", "aud": "shop"}, None, "none"), "signature"),
-        (jwt.encode({"iss": "bakery", "aud": "shop"}, "k" * 32, "HS256"), "signature"),
+        (jwt.encode({"iss": "bakery", "aud": "shop"}, jwt.Key.from_secret("k" * 32)), "signature"),
         ("a.b.c", "malformed"),
         ("é", "malformed"),
     ],
@@ -82,7 +82,7 @@ def test_a_shared_secret_verifies_as_in_envoy():
     secret = b"k" * 32
     jwk = {"kty": "oct", "alg": "HS256", "k": base64.urlsafe_b64encode(secret).decode()}
     for key, allowed in ((secret, True), (b"x" * 32, False)):
-        token = jwt.encode({"iss": "bakery", "exp": NOW}, key, "HS256")
+        token = jwt.encode({"iss": "bakery", "exp": NOW}, jwt.Key.from_secret(key))
         assert ask(bearer(token), jwks=json.dumps({"keys": [jwk]}))[0].allowed is allowed
 
 

@@ -335,7 +335,7 @@ def test_retries_to_a_failing_agent_back_off():
 
 
 def test_a_non_utf8_response_is_an_agent_failure():
-    with pytest.raises(AgentFailure, match="Unexpected answer: 'utf-8' codec"):
+    with pytest.raises(AgentFailure, match=r"Unexpected answer: .*UTF-8"):
         Reply(b'["\xff"]').decode(list[str])
 
 

@@ -170,7 +170,7 @@ async def test_a_non_utf8_answer_fails_at_once(cluster, client, *, monkeypatch):
     await value(client)
     with monkeypatch.context() as patched:
         patched.setattr(subscriptions, "answer_of", lambda *_: msgspec.msgpack.decode(b"\xa1\xff"))
-        with pytest.raises(Unavailable, match="rpc error making call: 'utf-8' codec"):
+        with pytest.raises(Unavailable, match=r"rpc error making call: .*UTF-8"):
             async with asyncio.timeout(600):
                 await value(client)
     assert await value(client) == b"1"

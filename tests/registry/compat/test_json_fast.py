@@ -23,7 +23,7 @@ def by_the_rules(body, type_):
     """What ``gojson`` makes of ``body``; ``None`` where it refuses."""
     try:
         return json_decode.decode_value(json_decode.parse(body), type_)
-    except (InvalidJson, InvalidDuration):
+    except InvalidJson, InvalidDuration:
         return None
 
 

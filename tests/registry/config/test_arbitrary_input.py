@@ -59,7 +59,7 @@ def test_any_json_is_read_or_refused(settings, dev):
     for path, value in settings:
         try:
             put(content, path, value)
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             continue  # the path leads through a value that is no object
     files = Files({"/c.json": json.dumps(content)})
     try:

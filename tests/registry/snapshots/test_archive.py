@@ -111,7 +111,7 @@ def test_an_archive_is_read_across_any_chunk_boundaries(sizes):
         ),
         (
             archive(meta=b'{"ID": "\xff"}'),
-            "meta.json ... 0xff",
+            "meta.json ... UTF-8",
         ),
         (
             archive(extra=[("../evil", b"x")]),

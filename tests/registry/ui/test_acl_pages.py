@@ -99,7 +99,7 @@ def test_an_auth_method_logs_in_and_logging_out_deletes_its_token(tab, demo):
     tab.field("Auth method").fill("sso")
     now = int(time.time())  # noqa: TID251
     claims = {"sub": "someone", "iat": now, "exp": now + 600}
-    tab.field("Bearer token").fill(jwt.encode(claims, key, "ES256"))
+    tab.field("Bearer token").fill(jwt.encode(claims, jwt.Key.load(key, "ES256")))
     tab.click("Log in with auth method")
     tab.shows("api")
     assert len(demo.get("acl/tokens?authmethod=sso")) == 1

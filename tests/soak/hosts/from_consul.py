@@ -359,7 +359,7 @@ def main(journey, description):
         try:
             set_up_consul(hosts)
             journey(hosts, add_host)
-        except (AssertionError, TimeoutError):
+        except AssertionError, TimeoutError:
             for host in network.hosts.values():
                 print(host.name, host.attempt("journalctl -n 150").stdout, sep="\n")
             raise

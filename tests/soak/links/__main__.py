@@ -35,7 +35,7 @@ def passes(cluster, name):
     began = time.monotonic()
     try:
         SCENARIOS[name](cluster)
-    except (AssertionError, OSError):
+    except AssertionError, OSError:
         print(f"FAILED {name}", traceback.format_exc(), cluster.logs(), sep="\n")
         return False
     print(f"passed {name} in {time.monotonic() - began:.0f} s")

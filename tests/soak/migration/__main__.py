@@ -192,7 +192,7 @@ def play(name, dwell):
         story = Story(fleet, victim, dwell)
         try:
             story.play(ending)
-        except (AssertionError, TimeoutError):
+        except AssertionError, TimeoutError:
             story.journal.violations.append(traceback.format_exc(limit=4))
         finally:
             story.workload.stop()

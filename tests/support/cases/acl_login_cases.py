@@ -43,7 +43,8 @@ def rule(**changes: Any) -> dict[str, Any]:
 
 def proof(*, key: Any = KEY, algorithm: str = "ES256", **claims: Any) -> str:
     """A JWT."""
-    return jwt.encode({"iss": "me", "sub": "web", **claims}, key, algorithm=algorithm)
+    signer = None if key is None else jwt.Key.load(key, algorithm)
+    return jwt.encode({"iss": "me", "sub": "web", **claims}, signer, algorithm=algorithm)
 
 
 def whole(**claims: Any) -> str:

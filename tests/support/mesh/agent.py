@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from lictor.connect.proxycfg.agent_api import AgentFailure, AgentRefusal, AgentUnreachable, Reply
 from lictor.raft.simulation.event_loop import VirtualLoop
 from lictor.runtime.system import SystemClock
 
 from .authority import DOMAIN
-
-T = TypeVar("T")
 
 MATCH = "/v1/connect/intentions/match"
 SELF = "/v1/agent/self"
@@ -39,7 +37,7 @@ class LoopClock(SystemClock):
         return True
 
 
-def in_virtual_time(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def in_virtual_time[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     loop = VirtualLoop()
     try:
         return loop.run_until_complete(main())

@@ -143,7 +143,7 @@ class PopulatedAgent:
         """Undo what requests have done; with a new process where this one is beyond that."""
         try:
             self._restore()
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             self.close()
             self.start()
 

@@ -54,7 +54,7 @@ class PooledClient:
         try:
             async with asyncio.timeout(15):
                 return await self._call()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.close()
             return False
 

@@ -103,7 +103,8 @@ def lictor_settings(
     given: Mapping[str, Any], config: AgentConfig, hosts: Sequence[str], *, management: str
 ) -> dict[str, Any]:
     """The settings of Lictor's server, which accepts the token ``management`` before the import."""
-    settings = _side_settings(LICTOR, given, config, hosts) | {"bootstrap_expect": len(hosts)}
+    settings = _side_settings(LICTOR, given, config, hosts)
+    settings["bootstrap_expect"] = len(hosts)
     settings["ports"]["grpc_tls"] = -1
     if config.acl.enabled:
         take(settings, "acl_master_token")

@@ -175,6 +175,6 @@ def _http_listeners(consul: Replaced) -> tuple[Listen, ...]:
         with chdir(consul.working_directory):
             paths = list(map(Path, consul.config_paths))
             loaded = load_on_host(paths=paths, fragments=flags, flags={"data_dir": str(DATA)})
-    except (InvalidConfig, OSError):  # Consul may accept files that Lictor refuses
+    except InvalidConfig, OSError:  # Consul may accept files that Lictor refuses
         return ()
     return loaded.config.listeners.http

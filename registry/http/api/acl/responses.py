@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.registry.acl.hashes import policy_hash, role_hash, token_hash
 from lictor.registry.compat import durations

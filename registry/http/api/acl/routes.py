@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -21,8 +21,6 @@ from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.questions.acl import ReadPolicy, ReadRole, ReadToken
 from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
-
-T = TypeVar("T")
 
 DISABLED: Final = phrases.ACL_DISABLED
 NOT_FOUND: Final = phrases.ACL_NOT_FOUND
@@ -54,7 +52,7 @@ route = RouteTable(
 )
 
 
-def one(question: Question, show: Callable[[Any], T], *, status: int, subject: str) -> Ask[T]:
+def one[T](question: Question, show: Callable[[Any], T], *, status: int, subject: str) -> Ask[T]:
     """Query one record; a missing one is a ``status`` that says ``ACL not found``."""
 
     def present(answer: Answer) -> Reply[T]:
@@ -66,7 +64,7 @@ def one(question: Question, show: Callable[[Any], T], *, status: int, subject: s
     return Ask(question, present)
 
 
-def one_or_none(question: Question, show: Callable[[Any], T]) -> Ask[T]:
+def one_or_none[T](question: Question, show: Callable[[Any], T]) -> Ask[T]:
     """Query one record; a missing one is a 404."""
 
     def present(answer: Answer) -> Reply[T]:
@@ -77,12 +75,12 @@ def one_or_none(question: Question, show: Callable[[Any], T]) -> Ask[T]:
     return Ask(question, present)
 
 
-def read_list(question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
+def read_list[T](question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
     """Query a list of records."""
     return Ask(question, lambda answer: Reply.of([show(row) for row in answer.value]))
 
 
-async def written(
+async def written[T](
     request: Request,
     command: AnyCommand,
     question: Callable[[str], Question],

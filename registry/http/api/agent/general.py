@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypedDict, TypeVar
+from typing import Final, TypedDict
 
 import structlog
 
@@ -45,8 +45,6 @@ from . import acl as agent_acl
 from .bodies import MAX_AGENT_BODY, AgentTokenBody, CheckUpdate
 from .merged_service import read_merged_service
 from .responses import NO_HEALTH, AgentSelf, SelfConfig, UnknownServiceHealth
-
-T = TypeVar("T")
 
 log = structlog.get_logger("http")
 
@@ -461,7 +459,7 @@ def list_health(request: Request) -> Reply[Sequence[LocalHealth] | Text]:
     return _health(request, worst, found)
 
 
-def _health(request: Request, status: str, value: T) -> Reply[T]:
+def _health[T](request: Request, status: str, value: T) -> Reply[T]:
     headers = {"X-Consul-Reason": status}
     http_status = HEALTH_STATUS[status]
     if _wants_text(request):

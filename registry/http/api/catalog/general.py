@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, Never, TypeVar
+from typing import Final, Never
 
 from lictor.registry.compat.encoding import encode_json, indent_json
 from lictor.registry.compat.json_syntax import UnknownField
@@ -37,8 +37,6 @@ from lictor.registry.state.mesh_config import GatewayService
 
 from . import register as catalog_register
 from .bodies import DeregisterBody, RegisterBody
-
-T = TypeVar("T")
 
 MISSING_NODE = "the path must end in a node name"
 MISSING_SERVICE = "the path must end in a service name"
@@ -87,7 +85,7 @@ async def _elsewhere(request: Request, datacenter: str, build: Callable[[], Comm
     return await request.process_body(build)
 
 
-def _body(request: Request, type_: type[T]) -> T:
+def _body[T](request: Request, type_: type[T]) -> T:
     """Decode the body; the error for a ``Namespace`` field says that it needs Consul Enterprise."""
     try:
         return request.decode(type_)

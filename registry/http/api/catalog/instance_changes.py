@@ -125,7 +125,7 @@ def _rows_of(answer: Answer) -> RowList | None:
     keys = [("", *order_of(each.node.name, each.service.id)) for each in answer.value]
     if keys != sorted(set(keys)):  # gateways follow the instances
         keys = [(f"{at:04}",) for at in range(len(keys))]
-    rows = map(Row.of, keys, answer.value)
+    rows = map(Row.of, keys, answer.value, strict=True)
     return RowList().updated({row.key: row for row in rows})
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import structlog
 from msgspec import structs
@@ -55,8 +55,6 @@ from lictor.registry.state.commands.prepared_queries import no_such_query
 from lictor.runtime.interfaces import uuid4
 
 from . import query_execute
-
-T = TypeVar("T")
 
 log = structlog.get_logger("http")
 
@@ -336,7 +334,7 @@ def _freshness(request: Request) -> dict[str, Any]:
     }
 
 
-def _reply(result: T) -> Reply[T]:
+def _reply[T](result: T) -> Reply[T]:
     return Reply.of(result, headers={"X-Consul-Index": "1"})
 
 

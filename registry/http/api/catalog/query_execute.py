@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
 from ipaddress import ip_address
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import structlog
 from msgspec.structs import replace
@@ -29,10 +29,9 @@ UNREACHABLE: Final = ()
 """The result from an unreachable datacenter."""
 
 Steps: TypeAlias = Generator[Step, Any, Execution | None]
-T = TypeVar("T")
 
 
-def run(
+def run[T](
     request: Request, *, connect: bool, present: Callable[[Execution | None], T]
 ) -> T | Awaitable[T]:
     """Execute the query that ``request`` names; synchronously if the local state suffices."""
@@ -59,7 +58,7 @@ def run(
     return _finish(request, mode, steps, step, present, filtered=filtered)
 
 
-async def _finish(
+async def _finish[T](
     request: Request,
     mode: Mode,
     steps: Steps,

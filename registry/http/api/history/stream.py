@@ -114,7 +114,7 @@ class _Events:
             return await request.server.read(
                 question, index=question.after or 1, wait=HEARTBEAT_INTERVAL
             )
-        except (NoLeader, Unavailable, Overloaded):
+        except NoLeader, Unavailable, Overloaded:
             await request.context.runtime.clock.sleep(RETRY_INTERVAL)
             return None
 

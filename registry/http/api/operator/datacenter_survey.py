@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -23,8 +23,6 @@ from lictor.registry.model.questions.catalog import DumpServices, KindInstances
 from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.rpc.timeouts import within
-
-T = TypeVar("T")
 
 TIMEOUT: Final = 5.0
 """Seconds that a datacenter has to answer."""
@@ -153,7 +151,7 @@ def _silent(
     )
 
 
-async def _in_time(context: ServerContext, call: Coroutine[Any, Any, T]) -> T | RegistryError:
+async def _in_time[T](context: ServerContext, call: Coroutine[Any, Any, T]) -> T | RegistryError:
     """The result of ``call``, or its error."""
     try:
         return await within(context.runtime.clock, TIMEOUT, call, peer="it")

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypedDict, TypeVar
+from typing import Any, Final, TypedDict
 
 import msgspec
 
@@ -48,8 +48,6 @@ from lictor.registry.rpc.timeouts import within
 from lictor.runtime.tasks import cancel_and_wait
 
 from .datacenter_survey import instances_of, survey
-
-T = TypeVar("T")
 
 LEFT: Final = 3
 FAILED: Final = 4
@@ -219,7 +217,7 @@ def _agent(context: ServerContext) -> AgentFacade:
     return context.agent
 
 
-async def _offload(context: ServerContext, function: Callable[[Any], T], argument: object) -> T:
+async def _offload[T](context: ServerContext, function: Callable[[Any], T], argument: object) -> T:
     return await context.workers.run_whole(partial(function, argument), size_bytes=0)
 
 
@@ -355,7 +353,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
     )
 
 
-async def _or_unknown(fact: Awaitable[T]) -> T | Unknown:
+async def _or_unknown[T](fact: Awaitable[T]) -> T | Unknown:
     try:
         return await fact
     except RegistryError as error:

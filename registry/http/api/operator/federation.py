@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from lictor.registry.acl.check_credentials import without_credentials
 from lictor.registry.backend.interface import Reader
@@ -25,8 +25,6 @@ from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, N
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline
 from lictor.runtime.tasks import cancel_and_wait
-
-T = TypeVar("T")
 
 GATEWAYS: Final = KindInstances("mesh-gateway")
 DATACENTER_REFRESH_INTERVAL: Final = 15.0
@@ -140,7 +138,7 @@ def _one(request: Request, state: FederationState | None) -> Reply[FederationSta
     )
 
 
-async def _ask(request: Request, shown: Callable[[list[FederationState]], T]) -> Ask[T]:
+async def _ask[T](request: Request, shown: Callable[[list[FederationState]], T]) -> Ask[T]:
     """Query the gateways of every datacenter; with ``?index``, block until they change."""
     request.require("operator", "", "read")
     own = request.config.datacenter

@@ -7,7 +7,7 @@ they have changed since. Each returns its index, which is the base of the next.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -24,8 +24,6 @@ from lictor.registry.state.table import Table
 
 from .replicated_changes import weight_of
 from .replication import was_written_here, write_changes
-
-HolderT = TypeVar("HolderT", ACLToken, ACLRole)
 
 
 def _require_unchanged(state: State, streams: Iterable[Stream], base: int, where: str) -> None:
@@ -108,7 +106,9 @@ def _move(tx: Transaction, table: Table[Any], targets: Mapping[str, Link]) -> di
     return names
 
 
-def relinked(holder: HolderT, policies: Mapping[str, Link], roles: Mapping[str, Link]) -> HolderT:
+def relinked[HolderT: (ACLToken, ACLRole)](
+    holder: HolderT, policies: Mapping[str, Link], roles: Mapping[str, Link]
+) -> HolderT:
     """``holder`` with its links to the IDs that the old ones map to."""
 
     def moved(links: Iterable[Link], targets: Mapping[str, Link]) -> tuple[Link, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache, partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import json
 from msgspec.structs import replace
@@ -40,8 +40,6 @@ from lictor.registry.state.view import View
 from . import jwt_providers, virtual_ips
 from .intentions import intention_claims
 from .route_age import put_as_youngest, put_with_age
-
-E = TypeVar("E", bound=AnyConfigEntry)
 
 ROUTED = frozenset(
     {"proxy-defaults", "service-defaults", "service-resolver", "service-router", "service-splitter"}
@@ -144,12 +142,12 @@ def _is_printed_differently(entry: AnyConfigEntry, old: AnyConfigEntry | None) -
     )
 
 
-def _with_indexes(old: E, entry: E) -> E:
+def _with_indexes[E: AnyConfigEntry](old: E, entry: E) -> E:
     """``old`` with the indexes of ``entry``, for comparing the two."""
     return replace(old, create_index=entry.create_index, modify_index=entry.modify_index)
 
 
-def _as_before(entry: E, old: E | None) -> E:
+def _as_before[E: AnyConfigEntry](entry: E, old: E | None) -> E:
     """``old``, if a server without the parts that mean nothing finds ``entry`` unchanged."""
     if old is None:
         return entry

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from .api import API, Mode, operation
+from .api import API, Async, Sync, operation
 from .records import Status
 from .registration import REGISTER, CheckLike, deregister, service_definition
 from .requests import required, write
 from .steps import Steps
 
 
-class Agent(API[Mode]):
+class Agent[Mode: (Sync, Async)](API[Mode]):
     """The agent's own services and checks. Nothing here is maintained or undone by the client."""
 
     @operation

@@ -9,15 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, Protocol, Self, overload
 
 from .requests import Read
 from .steps import Follower, Steps
 from .watch import BlockingQuery
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-P = ParamSpec("P")
 
 
 class Sync:
@@ -28,25 +24,22 @@ class Async:
     """Methods return coroutines."""
 
 
-Mode = TypeVar("Mode", Sync, Async)
-
-
-class Watch(Protocol[T_co]):
+class Watch[T](Protocol):
     """An iterator over the current result, and then each different one."""
 
     def __iter__(self) -> Self: ...
-    def __next__(self) -> T_co: ...
+    def __next__(self) -> T: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *_: object) -> None: ...
     def close(self) -> None:
         """End the iteration, also while another thread waits in it."""
 
 
-class AsyncWatch(Protocol[T_co]):
+class AsyncWatch[T](Protocol):
     """:class:`Watch` for ``async for``."""
 
     def __aiter__(self) -> Self: ...
-    async def __anext__(self) -> T_co: ...
+    async def __anext__(self) -> T: ...
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *_: object) -> None: ...
     def close(self) -> None:
@@ -66,14 +59,14 @@ class Driver(Protocol):
         """Run ``steps`` in the background."""
 
 
-class API(Generic[Mode]):
+class API[Mode: (Sync, Async)]:
     """A group of operations."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
 
 
-class operation(Generic[P, T]):  # noqa: N801 - a decorator
+class operation[**P, T]:  # noqa: N801 - a decorator
     """Decorates a method that returns steps."""
 
     def __init__(self, steps: Callable[Concatenate[Any, P], Steps[T]]) -> None:
@@ -93,7 +86,7 @@ class operation(Generic[P, T]):  # noqa: N801 - a decorator
         return self._method if api is None else MethodType(self._method, api)
 
 
-class watching(Generic[P, T]):  # noqa: N801 - a decorator
+class watching[**P, T]:  # noqa: N801 - a decorator
     """Decorates a method that returns the read to watch."""
 
     def __init__(self, read: Callable[Concatenate[Any, P], Read[T]]) -> None:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from lictor.client.errors import PermissionDenied
 
-from .api import API, Driver, Mode, operation
+from .api import API, Async, Driver, Sync, operation
 from .catalog import read_instances
 from .outage import Outage
 from .records import Instance
@@ -97,7 +97,7 @@ class _Watched:
         return self.query.value
 
 
-class Balancer(API[Mode]):
+class Balancer[Mode: (Sync, Async)](API[Mode]):
     """Chooses instances without a request. While the agent fails, it uses the last that it knew."""
 
     def __init__(self, driver: Driver) -> None:

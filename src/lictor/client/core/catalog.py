@@ -8,7 +8,7 @@ from typing import Literal
 
 from msgspec import Raw
 
-from .api import API, Mode, operation, watching
+from .api import API, Async, Sync, operation, watching
 from .outage import log
 from .records import HealthCheck, Instance, Node, NodeService, NodeServices, Record, Status
 from .requests import Read, as_records, convert, get, required, switch
@@ -104,7 +104,7 @@ def _read_node_checks(node: str) -> Read[list[HealthCheck]]:
     return Read(f"/v1/health/node/{required(node, 'node')}", as_records(list[HealthCheck]))
 
 
-class Catalog(API[Mode]):
+class Catalog[Mode: (Sync, Async)](API[Mode]):
     """Datacenters, nodes and the names of services."""
 
     @operation
@@ -138,7 +138,7 @@ class Catalog(API[Mode]):
         return _read_node(node)
 
 
-class Health(API[Mode]):
+class Health[Mode: (Sync, Async)](API[Mode]):
     """Instances and checks, whatever their status."""
 
     @operation

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .agent import Agent
-from .api import API, Driver, Mode, operation, watching
+from .api import API, Async, Driver, Sync, operation, watching
 from .balancer import Balancer
 from .catalog import Catalog, Health, read_instances
 from .config_entries import ConfigEntries
@@ -18,7 +18,7 @@ from .sessions import Sessions
 from .steps import Steps
 
 
-class BaseClient(API[Mode]):
+class BaseClient[Mode: (Sync, Async)](API[Mode]):
     """Base class of ``Client`` and ``AsyncClient``."""
 
     def __init__(self, driver: Driver) -> None:

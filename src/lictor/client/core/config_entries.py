@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
-from .api import API, Mode, operation, watching
+from .api import API, Async, Sync, operation, watching
 from .kv import Moment, get_at
 from .records import ConfigEntry, config_entry
 from .requests import Read, get, optional, required, write
@@ -38,7 +38,7 @@ def _read_entries(kind: str) -> Read[EntryList]:
     return Read(f"/v1/config/{required(kind, 'kind')}", parse)
 
 
-class ConfigEntries(API[Mode]):
+class ConfigEntries[Mode: (Sync, Async)](API[Mode]):
     """Config entries, with the fields of the HTTP API."""
 
     @operation

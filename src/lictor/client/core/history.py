@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-from .api import API, Mode, operation
+from .api import API, Async, Sync, operation
 from .config_entries import entry_path, read_entry
 from .kv import Moment, key_path, moment
 from .records import ConfigEntry, Entry, KeyChange, Record, Revision, config_entry
 from .requests import Read, convert, get, switch, write
 from .response import Response
 from .steps import Steps
-
-T = TypeVar("T")
 
 HISTORY: Final = "/v1/lictor/history"
 ROLLBACK: Final = "/v1/lictor/rollback"
@@ -36,7 +34,7 @@ class _Write(Record, frozen=True):
     purged: bool = False
 
 
-def _revisions(
+def _revisions[T](
     path: str, limit: int, field: str, content: Callable[[Any], T]
 ) -> Steps[list[Revision[T]]]:
     def revision(row: dict[str, Any]) -> Revision[T]:
@@ -58,7 +56,7 @@ def _difference(key: str, to: Moment, *, recurse: bool) -> Steps[Difference]:
     return get(Read(f"{ROLLBACK}/kv/{key_path(key)}", parse, query))
 
 
-class History(API[Mode]):
+class History[Mode: (Sync, Async)](API[Mode]):
     """The past. A read or a rollback beyond what is kept raises ``Gone``."""
 
     @operation

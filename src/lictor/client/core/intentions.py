@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, TypeAlias
 
-from .api import API, Mode, operation, watching
+from .api import API, Async, Sync, operation, watching
 from .records import Intention
 from .requests import Read, as_records, get, required, write
 from .response import Response
@@ -26,7 +26,7 @@ def _pair(source: str, destination: str) -> dict[str, str]:
     }
 
 
-class Intentions(API[Mode]):
+class Intentions[Mode: (Sync, Async)](API[Mode]):
     """Which services may call which. ``*`` stands for every service."""
 
     @operation

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from typing import Any, Final, Self, TypeAlias, TypeVar
+from typing import Any, Final, Self, TypeAlias
 
 import msgspec
 
@@ -13,13 +13,11 @@ from lictor.client.errors import PermissionDenied, Refused, TransactionFailed, p
 from lictor.error_classifier import code_of_operation
 from lictor.error_codes import DENIALS
 
-from .api import API, Mode, operation, watching
+from .api import API, Async, Sync, operation, watching
 from .records import Entry
 from .requests import Read, as_records, convert, get, optional, required, write
 from .response import Response, decode
 from .steps import Request, Steps
-
-T = TypeVar("T")
 
 _UNROUTABLE: Final = re.compile(r"//|/\.\.?(/|$)|\n")
 
@@ -46,7 +44,7 @@ def _prefix_path(prefix: str) -> str:
     return f"/v1/kv/{'' if prefix in {'', '/'} else key_path(prefix)}"
 
 
-def get_at(read: Read[T], at: Moment | None) -> Steps[T]:
+def get_at[T](read: Read[T], at: Moment | None) -> Steps[T]:
     """The result of ``read``, now or ``at`` a moment in the history."""
     if at is None:
         return (yield from get(read))
@@ -155,7 +153,7 @@ def failed_operations(conflict: Refused) -> dict[int, str]:
         return {each["OpIndex"]: str(each["What"]) for each in errors}
 
 
-class KV(API[Mode]):
+class KV[Mode: (Sync, Async)](API[Mode]):
     """Keys. A prefix is any beginning of a key, so ``app`` also matches ``apple``."""
 
     @operation

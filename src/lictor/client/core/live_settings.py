@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Self
 
 from lictor.client import settings_cache
 from lictor.client.errors import ClientError, InvalidSettings
@@ -19,13 +19,11 @@ from .settings_model import build, require_model
 from .steps import Blocking, Follower, Sleep, Steps
 from .watch import MIN_INTERVAL, BlockingQuery
 
-T = TypeVar("T")
-
 CACHED_START_TIMEOUT: Final = 2.0
 """Seconds that a program with a cache file waits for the cluster before it starts without it."""
 
 
-class LiveSettings(Generic[T]):
+class LiveSettings[T]:
     """A model that is replaced as a whole when its keys change.
 
     Read ``current`` once for each unit of work, and its fields belong together.
@@ -65,7 +63,7 @@ class LiveSettings(Generic[T]):
         self.close()
 
 
-class SettingsFollower(Generic[T]):
+class SettingsFollower[T]:
     """Keeps ``settings`` current."""
 
     def __init__(
@@ -187,7 +185,7 @@ class SettingsFollower(Generic[T]):
         _call(self._on_error, error)
 
 
-def _call(callback: Callable[[T], object] | None, argument: T) -> None:
+def _call[T](callback: Callable[[T], object] | None, argument: T) -> None:
     try:
         if callback is not None:
             callback(argument)

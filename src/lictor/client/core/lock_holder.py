@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from lictor.client.errors import AgentError, ClientError, LockTimeout, Refused
 from lictor.client.turns import Turns
@@ -38,12 +38,8 @@ class Flag(Protocol):
         """Wake all who wait."""
 
 
-E = TypeVar("E", bound=Flag)
-E_co = TypeVar("E_co", covariant=True)
-
-
 @dataclass(frozen=True)
-class HeldLock(Generic[E_co]):
+class HeldLock[E_co]:
     """A lock that was acquired."""
 
     key: str
@@ -61,7 +57,7 @@ def timing_for(ttl: float) -> Timing:
     return Timing(*(seconds * ttl / TIMING.ttl for seconds in TIMING))
 
 
-class LockHolder(Generic[E]):
+class LockHolder[E: Flag]:
     """The resource behind :meth:`Client.lock`.
 
     ``event`` makes ``lost`` from a function that says whether the lock is lost at a given time.

@@ -13,10 +13,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from math import ceil, inf
-from typing import Final
+from typing import Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.client.errors import AgentError, ClientError, LockConflict, NotFound
 from lictor.client.http.messages import Query

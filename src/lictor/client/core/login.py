@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 from math import inf
+from typing import override
 
 import msgspec
-from typing_extensions import override
 
 from .requests import write
 from .steps import Request, Steps

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct, field
-
-T = TypeVar("T")
 
 Status: TypeAlias = Literal["passing", "warning", "critical"]
 
@@ -146,7 +144,7 @@ class ConfigEntry(Struct, frozen=True):
     """The whole entry as JSON, which ``config.put`` takes."""
 
 
-class Revision(Struct, Generic[T], frozen=True):
+class Revision[T](Struct, frozen=True):
     """A key or a config entry as one write left it."""
 
     index: int

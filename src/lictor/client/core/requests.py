@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from math import isfinite
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -24,8 +24,6 @@ from lictor.runtime.decoding import compiled
 from .response import INDEX, Response
 from .steps import Request, Steps
 
-T = TypeVar("T")
-
 OUTCOME: Final = "x-lictor-outcome"
 """The header of a write's 500: ``refused``, or ``unknown`` if it may have been applied."""
 INTERRUPTED: Final = (ErrorCode.UNAVAILABLE, ErrorCode.INTERNAL)
@@ -34,7 +32,7 @@ NOT_YET: Final = (ErrorCode.DATACENTER_UNREACHABLE, ErrorCode.UNKNOWN_NODE)
 """The codes of a valid write that was not applied."""
 
 
-class Read(NamedTuple, Generic[T]):
+class Read[T](NamedTuple):
     """A GET request, which can be sent once or watched."""
 
     path: str
@@ -44,7 +42,7 @@ class Read(NamedTuple, Generic[T]):
     """Whether a 404 is a result. ``parse`` then gets ``null``."""
 
 
-def fetch(
+def fetch[T](
     read: Read[T], more: Query | None = None, timeout: float | None = None
 ) -> Steps[Response]:
     """The response to ``read``, with ``more`` parameters."""
@@ -60,7 +58,7 @@ def fetch(
     return response
 
 
-def get(read: Read[T]) -> Steps[T]:
+def get[T](read: Read[T]) -> Steps[T]:
     """The result of ``read``."""
     response = yield from fetch(read)
     with parsing_response():
@@ -101,7 +99,7 @@ def write(
     return response
 
 
-def as_records(shape: type[T], *, empty: object = ()) -> Callable[[Response], T]:
+def as_records[T](shape: type[T], *, empty: object = ()) -> Callable[[Response], T]:
     """A parser for ``shape``, to which a null field is an absent one and ``null`` is ``empty``."""
 
     def parse(response: Response) -> T:
@@ -113,7 +111,7 @@ def as_records(shape: type[T], *, empty: object = ()) -> Callable[[Response], T]
     return parse
 
 
-def convert(value: object, shape: type[T]) -> T:
+def convert[T](value: object, shape: type[T]) -> T:
     """Decoded JSON as ``shape``. Go writes an empty list, map or value as null."""
     with parsing_response():
         return msgspec.convert(_without_nulls(value), compiled(shape))

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from lictor.client.errors import parsing_response
 from lictor.runtime.decoding import compiled
-
-T = TypeVar("T")
 
 INDEX: Final = "x-consul-index"
 HASH: Final = "x-consul-contenthash"
@@ -20,7 +18,7 @@ FILTERED: Final = "x-consul-results-filtered-by-acls"
 HIDDEN: Final = "x-lictor-hidden"
 
 
-def decode(body: bytes, shape: type[T]) -> T:
+def decode[T](body: bytes, shape: type[T]) -> T:
     """Decode a JSON response ``body`` as ``shape``. Raises AgentError."""
     with parsing_response():
         return msgspec.json.decode(body, type=compiled(shape))
@@ -59,7 +57,7 @@ class Response:
         """Whether ACLs leave nothing of the result, whatever it is."""
         return self.headers.get(HIDDEN) == "all"
 
-    def decode(self, shape: type[T]) -> T:
+    def decode[T](self, shape: type[T]) -> T:
         """Decode the body as ``shape``. Raises AgentError."""
         return decode(self.body, shape)
 

@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 from lictor.client.errors import ClientError, NotFound, Unreachable
 
-from .api import API, Mode, operation
+from .api import API, Async, Sync, operation
 from .lease import Lease, Timing
 from .records import Session
 from .requests import Read, as_records, convert, duration, get, required, write
@@ -89,7 +89,7 @@ class RenewedSession:
                 self.lease.confirm(sent=sent, now=(yield from now()))
 
 
-class Sessions(API[Mode]):
+class Sessions[Mode: (Sync, Async)](API[Mode]):
     """Sessions that the caller renews. :meth:`Client.lock` has its own."""
 
     @operation

@@ -16,7 +16,7 @@ from dataclasses import dataclass, is_dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_origin
+from typing import Any, Final, NamedTuple, TypeAlias, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -24,7 +24,6 @@ from msgspec import inspect
 from lictor.client.errors import InvalidSettings
 from lictor.runtime.decoding import compiled
 
-T = TypeVar("T")
 Path: TypeAlias = tuple[str, ...]
 Tree: TypeAlias = dict[str, Any]
 
@@ -100,7 +99,7 @@ def _is_pydantic(model: object) -> bool:
     return hasattr(model, "__pydantic_validator__")
 
 
-def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
+def build[T](model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
     """A ``model`` from ``values``, by key without ``prefix``. Raises InvalidSettings."""
     # A key that ends with a slash only marks a folder.
     values = {name: value for name, value in values.items() if name.rpartition("/")[2]}
@@ -134,7 +133,7 @@ def _require_arguments(model: type, prefix: str) -> None:
         raise InvalidSettings(prefix, f"{reason} settings_customise_sources")
 
 
-def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key]) -> T:
+def _search[T](validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key]) -> T:
     """Replace the readings that ``validate`` rejects, until it accepts all."""
     while True:
         tree, conflicts = _tree(keys)
@@ -161,7 +160,7 @@ def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key
                 raise InvalidSettings(prefix + key.name, key.reason)
 
 
-def _is_ignored(
+def _is_ignored[T](
     validate: Callable[[Tree], T], keys: Mapping[Path, _Key], path: Path, settings: T
 ) -> bool:
     """Whether the keys below ``path`` give the same ``settings`` as the key at ``path``."""
@@ -259,7 +258,7 @@ def _tree(keys: Mapping[Path, _Key]) -> tuple[Tree, list[Path]]:
     return tree, sorted(conflicts)
 
 
-def _pydantic(model: type[T], tree: Tree) -> T:
+def _pydantic[T](model: type[T], tree: Tree) -> T:
     import pydantic  # the model has loaded it
 
     try:
@@ -286,7 +285,7 @@ def _without_unions(names: Path, tree: Tree) -> Path:
     return path
 
 
-def _msgspec(model: type[T], tree: Tree) -> T:
+def _msgspec[T](model: type[T], tree: Tree) -> T:
     def convert(candidate: Tree) -> T:
         return msgspec.convert(candidate, compiled(model), strict=False, dec_hook=_path)
 

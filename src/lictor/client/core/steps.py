@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from enum import Enum
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from lictor.client.http.messages import Query
 from lictor.client.turns import Ticket
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 
 class Request(NamedTuple):
@@ -62,13 +59,13 @@ class Ask(Enum):
 
 
 Effect: TypeAlias = Request | Sleep | Wait | Spawn | Blocking | Ask
-Steps: TypeAlias = Generator[Effect, Any, T]
+type Steps[T] = Generator[Effect, Any, T]
 
 
-class Resource(Protocol[T_co]):
+class Resource[T](Protocol):
     """Something that is held for the duration of a ``with`` block."""
 
-    def open(self) -> Steps[T_co]:
+    def open(self) -> Steps[T]:
         """Acquire it, and spawn what maintains it."""
 
     def close(self) -> Steps[None]:
@@ -104,7 +101,7 @@ def jittered(seconds: float) -> Steps[float]:
     return seconds * (1 + share) / 2
 
 
-def limited(steps: Steps[T], *, until: float, grace: float) -> Steps[T]:
+def limited[T](steps: Steps[T], *, until: float, grace: float) -> Steps[T]:
     """``steps``, with requests that time out ``grace`` seconds after ``until`` at the latest."""
     resume: Callable[[Any], Effect] = steps.send
     result: object = None

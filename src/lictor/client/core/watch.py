@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from lictor.client.errors import AgentError, parsing_response
 
 from .outage import Outage
 from .requests import Read, duration, fetch
 from .steps import Ask, Sleep, Steps, now
-
-T = TypeVar("T")
 
 WAIT: Final = 30.0
 """The ``wait`` of a blocking query, in seconds. An agent that hangs is noticed after it."""
@@ -23,7 +21,7 @@ MIN_INTERVAL: Final = 0.1
 MAX_INDEX_DIGITS: Final = 20
 
 
-class BlockingQuery(Generic[T]):
+class BlockingQuery[T]:
     """The last result of ``read``, and the index or hash from which to wait for the next."""
 
     value: T

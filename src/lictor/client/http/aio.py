@@ -165,7 +165,7 @@ class AsyncHTTPClient(BaseHTTPClient):
             reason = reason_of(error) if isinstance(error, OSError) else str(error)
             message = f"{self._where(method, target)}: {reason}"
             raise unanswered(message, error, sent=not isinstance(error, unsent)) from error
-        except AssertionError as error:  # aiohttp 3.12 repeats a GET without its connector
+        except AssertionError as error:  # aiohttp repeats a GET without its connector
             if not session.closed:
                 raise
             raise ClientClosed("the client was closed") from error

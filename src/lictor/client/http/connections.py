@@ -161,7 +161,7 @@ class Cancellation:
         try:
             self.sleep(0)
             yield
-        except (OSError, EOFError):  # eventlet raises the second for a closed socket
+        except OSError, EOFError:  # eventlet raises the second for a closed socket
             self.sleep(0)
             raise
         finally:

@@ -39,5 +39,5 @@ def fetch_tokens(http_socket: str) -> HostTokens | None:
                 connection.connect(control + TOKEN_SUFFIX)
             with connection.makefile("rb") as stream:
                 return msgspec.json.decode(stream.read(), type=HostTokens)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from copy import copy
-from typing import Final, NamedTuple, cast
-
-from typing_extensions import override
+from typing import Final, NamedTuple, cast, override
 
 from .messages import BadResponse, Message
 

@@ -8,10 +8,9 @@ import socket
 import ssl
 import weakref
 from collections.abc import AsyncGenerator
-from typing import Any
+from typing import Any, override
 
 import aiohttp
-from typing_extensions import override
 
 from .connections import MAX_IDLE_TIME
 

@@ -9,10 +9,9 @@ import os
 import sys
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
-from typing_extensions import override
 
 from lictor.client.errors import BadConnectionSettings
 from lictor.runtime.credentials import read_secret

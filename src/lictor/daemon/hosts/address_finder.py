@@ -14,12 +14,11 @@ from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 import structlog
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.registry.config import Listen
 from lictor.registry.config.enrolled import Route, given_addresses, missing_address

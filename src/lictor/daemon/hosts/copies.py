@@ -58,7 +58,7 @@ def read_refusal(data_dir: Path, read: Callable[[Path], bytes]) -> str:
     path = data_dir / FILE
     try:
         finding = read(path).decode("utf-8", "replace").strip()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""
     return (
         f"{finding} To make it a new host, stop the agent, empty {data_dir}, and enroll it. "

@@ -91,7 +91,7 @@ def source_address(server: str) -> str:
         with socket.socket(family, kind) as probe:
             probe.connect(address)  # only selects the route; no packet is sent
             return str(probe.getsockname()[0])
-    except (OSError, InvalidAddress, ValueError):
+    except OSError, InvalidAddress, ValueError:
         return ""
 
 

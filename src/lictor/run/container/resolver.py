@@ -87,7 +87,7 @@ class Resolver:
             reply.add_answer(*RR.fromZone("\n".join(found.get("Answers") or ())))
             reply.add_ar(*RR.fromZone("\n".join(found.get("Additional") or ())))
             return bytes(reply.pack())
-        except (DNSError, ValueError, IndexError):  # the name server has its own errors for these
+        except DNSError, ValueError, IndexError:  # the name server has its own errors for these
             return None
 
     async def _look_up(self, name: str, kind: str) -> Any:

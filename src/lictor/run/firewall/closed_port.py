@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -34,8 +34,6 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from . import lasting_tables
 from .lasting_tables import NEEDS
-
-T = TypeVar("T")
 
 KEEPER_TIMEOUT: Final = 10.0
 """Seconds to wait at the end of a run for the process that maintains the lasting table."""
@@ -132,7 +130,7 @@ class PortCloser:
             if rules.admitted_users(tables, port) - {0, os.geteuid()}:
                 raise RunFailed(f"upstream port {port} is closed by another user's lictor run")
 
-    def _with_privilege(self, work: Callable[[], T]) -> T:
+    def _with_privilege[T](self, work: Callable[[], T]) -> T:
         try:
             return self._privileged.submit(work).result()
         except FirewallError as error:

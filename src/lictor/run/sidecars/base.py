@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
-
-from typing_extensions import override
+from typing import Final, override
 
 from lictor.client.core.registration import REGISTER
 from lictor.connect.proxycfg.registrations import OWN_PROXY

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
+from typing import override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.connect.proxy.parent.supervisor import Process
 from lictor.connect.proxycfg.snapshot import Address

@@ -6,8 +6,7 @@ import asyncio
 import json
 import signal
 from http import HTTPStatus
-
-from typing_extensions import override
+from typing import override
 
 from lictor.connect.envoy.application import CLUSTER
 from lictor.connect.envoy.parent import LEAVE, RETURN

@@ -17,10 +17,9 @@ import sys
 import time
 from array import array
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast, override
 
 import structlog
-from typing_extensions import override
 
 from lictor.runtime.interfaces import BoundListener, Listener, Network, Prompter
 
@@ -45,7 +44,6 @@ from .mmsg import (
 
 log = structlog.get_logger("network")
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 Address = tuple[Any, ...]
 
 BURST: Final = 4
@@ -66,7 +64,7 @@ MAX_ADDRESSES: Final = 4096
 """The size of the cache of decoded addresses."""
 
 _ARRIVAL: Final = {  # (level, option that asks for it, type of the message) by family
-    socket.AF_INET: (socket.IPPROTO_IP, 8, 8),  # IP_PKTINFO, which Python names only since 3.13
+    socket.AF_INET: (socket.IPPROTO_IP, 8, 8),  # IP_PKTINFO
     socket.AF_INET6: (socket.IPPROTO_IPV6, 49, 50),  # IPV6_RECVPKTINFO and IPV6_PKTINFO
 }
 _ANY_INTERFACE: Final = memoryview(bytes(BATCH * 4)).cast("I")
@@ -85,7 +83,7 @@ class BatchedNetwork:
         self.connect_stream = network.connect_stream
         self.connect_datagrams = network.connect_datagrams
 
-    async def serve_datagrams(
+    async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, shared: bool = False
     ) -> tuple[Listener, asyncio.DatagramTransport, ProtocolT]:
         """Receive datagrams on ``host:port`` (``port`` 0 picks a free one)."""

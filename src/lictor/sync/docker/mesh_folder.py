@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -20,8 +20,6 @@ from .mesh_plan import Template
 from .sidecar_settings import TABLE_FILE, TOKEN_FILE, Table
 
 IMAGES_FILE: Final = "images.json"
-
-T = TypeVar("T")
 
 
 class Folder:
@@ -39,7 +37,7 @@ class Folder:
         """The labels of the images that an earlier process saw, by image ID."""
         return self._read(IMAGES_FILE, dict[str, dict[str, str]]) or {}
 
-    def _read(self, name: str, kind: type[T]) -> T | None:
+    def _read[T](self, name: str, kind: type[T]) -> T | None:
         with suppress(OSError, ValueError):
             return msgspec.json.decode(self._disk.read(self.path / name), type=kind)
         return None

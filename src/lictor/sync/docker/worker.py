@@ -176,7 +176,7 @@ class Worker:
             self._write(step)
         except NotFound:  # it was deregistered since the agent was read
             self._observer.changed.set()
-        except (NoLeader, RateLimited):  # no fault of this instance
+        except NoLeader, RateLimited:  # no fault of this instance
             raise
         except Refused as error:
             problem = Problem(service.container, f"the agent refused {service.name}: {error.body}")

@@ -139,7 +139,7 @@ class Plan:
         texts = [it.args[-1] for it in pod.spec.init_containers if it.name == SIDECAR and it.args]
         try:
             own = msgspec.json.decode(texts[0], type=Settings)
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             return None
         ports = [
             own.port or 1,

@@ -56,7 +56,8 @@ class Provider:
             if type(claims.get(name)) is int:
                 claims[name] += int(self.clock.wall())
         payload = json.dumps({name: one for name, one in claims.items() if one is not None})
-        return jwt.PyJWS().encode(payload.encode(), key, algorithm, {"kid": kid} if kid else {})
+        signer = None if key is None else jwt.Key.load(key, algorithm)
+        return jwt.PyJWS().encode(payload.encode(), signer, algorithm, {"kid": kid} if kid else {})
 
     def prove(self, token, config=JWKS):
         kind = "kubernetes" if "Host" in config else "jwt"
@@ -184,7 +185,8 @@ def test_a_malformed_token_is_refused_in_plain_text(provider, header):
 
 @pytest.mark.parametrize("payload", [b"[]", b"\xff", b'{"a":"\xff"}', b'{"a":' * 8000])
 def test_a_non_object_payload_is_refused(provider, payload):
-    assert "not a JSON object" in provider.refusal(jwt.PyJWS().encode(payload, KEY, "ES256"))
+    token = jwt.PyJWS().encode(payload, jwt.Key.load(KEY, "ES256"))
+    assert "not a JSON object" in provider.refusal(token)
 
 
 # -- keys ----------------------------------------------------------------------------------------

@@ -43,7 +43,7 @@ class Web:
         self._busy.add(asyncio.current_task())
         try:
             await self._answer(reader, writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass  # what is no request gets no answer
         finally:
             writer.close()

@@ -134,7 +134,7 @@ def _children(argument):
                 words = file.read().split(b"\0")
             with open(f"/proc/{entry}/stat") as file:  # noqa: PTH123
                 parent = int(file.read().rsplit(")", 1)[1].split()[1])
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if argument.encode() in words and parent == os.getpid():
             found.append(int(entry))

@@ -84,5 +84,5 @@ fragments = st.sampled_from(
 def test_random_templates_raise_only_template_errors(text):
     try:
         render(text, SCOPE)
-    except (BadSyntax, BadEvaluation):
+    except BadSyntax, BadEvaluation:
         return

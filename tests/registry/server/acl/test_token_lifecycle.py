@@ -145,7 +145,7 @@ async def test_keys_may_be_where_an_identity_provider_has_them(server):
     times = {"iss": base, "iat": now, "exp": now + 100}
     token = await keeping.log_in(log_in(whole(**times)))
     assert [identity.service_name for identity in token.service_identities] == ["x-web"]
-    forged = jwt.encode({"sub": "web", **times}, OTHER_KEY, algorithm="ES256")
+    forged = jwt.encode({"sub": "web", **times}, jwt.Key.load(OTHER_KEY, "ES256"))
     with pytest.raises(Refused, match="signature"):
         await keeping.log_in(log_in(forged))
     assert len(web.requests) == 4  # once more for the signature that no cached key made

@@ -537,7 +537,7 @@ def authorize(log, in_flight, token, write):
     acl = PermissionCheck(log.state, token.authorizer, in_flight)
     try:
         command = authorized_command(acl, write)
-    except (PermissionDenied, Refused):
+    except PermissionDenied, Refused:
         return None
     return None if type(command) is ApplyOperations and denied_steps(acl, command) else command
 
