@@ -10,6 +10,7 @@ SEED ?= 0
 SECONDS ?= 600
 COUNT ?= 1000
 GROUP := all
+CHECK_VERSION := -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Python 3.14 or newer is needed (PYTHON=python3.14 make ...)")'
 
 # The folders `dns` and `cli` must not shadow the libraries with the same names.
 export PYTHONSAFEPATH := 1
@@ -94,9 +95,9 @@ clean:  ## Remove the virtual environment, caches and build output
 
 # The stamp file skips the install until pyproject.toml or requirements.lock changes.
 $(STAMP): pyproject.toml requirements.lock
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Python 3.14 or newer is needed (PYTHON=python3.14 make ...)")'
+	@$(PYTHON) $(CHECK_VERSION)
 	@echo "Setting up $(VENV)"
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@$(BIN)/python $(CHECK_VERSION) 2>/dev/null || $(PYTHON) -m venv --clear $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c requirements.lock -e '.[dev]'
 	@$(BIN)/python -m compileall -q cli connect dns raft registry src
 	@touch $@

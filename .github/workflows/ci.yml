@@ -35,6 +35,9 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: requirements.lock
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # .ci/run gets Terraform from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
         with:

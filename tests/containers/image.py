@@ -1,7 +1,8 @@
 """The image of docker-compose.yml, and how it is built where no image registry can be reached.
 
-Then the images of Python, nginx and Redis are made of Debian's packages, and the libraries are
-brought along as wheels. apt and pip use their settings on this machine. The results are cached.
+Then the images of Python, nginx and Redis are made of Debian's packages and conda-forge's Python,
+and the libraries are brought along as wheels. apt, micromamba and pip use their settings on this
+machine. The results are cached.
 """
 
 from __future__ import annotations
@@ -19,15 +20,16 @@ from support.processes import REPOSITORY
 from containers import engine
 from containers.shell import CommandFailed, Steps, run, words_of, works
 
-USUAL = "python:3.14-slim"
+PYTHON = "3.14"
+USUAL = f"python:{PYTHON}-slim"
 PULL_SECONDS = 120.0
 
 RELEASE = "bookworm"
-PYTHON = "3.11"
-"""Debian's release for the image made here, and the Python that it has."""
+"""Debian's release for the image made here. Its own Python is too old."""
+PYTHON_PREFIX = "/opt/python"
 
 PACKAGES = (
-    "python3,python3-venv,python3-pip,ca-certificates,nginx,redis-server,"
+    "ca-certificates,nginx,redis-server,"
     # those of the Dockerfile, whose apt reaches nothing here
     "binutils,busybox,curl,jq,netcat-openbsd,libnftables1,iptables"
 )
@@ -83,7 +85,8 @@ def brought_along(steps: Steps) -> dict[str, str]:
     bare = f"{OWN}:{system().stem}"
     with steps("The base image"):
         if not works("docker", "image", "inspect", bare, seconds=PULL_SECONDS):
-            path = "ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+            usual = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+            path = f"ENV PATH={usual}:{PYTHON_PREFIX}/bin"
             run("docker", "import", "-c", path, system(), bare, seconds=MAKE_SECONDS)
         pip = f"COPY . {WHEELS}\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}"
         build(OWN, f"FROM {bare}\n{pip}", "--file=-", _wheels())
@@ -118,7 +121,7 @@ def cache() -> Path:
 
 def system() -> Path:
     """The archive of the base system."""
-    return cache() / f"{RELEASE}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
+    return cache() / f"{RELEASE}-{PYTHON}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
 
 
 def _wheels() -> Path:
@@ -144,10 +147,14 @@ def _make_system() -> None:
             env=os.environ | {"DEBOOTSTRAP_DIR": str(engine.FETCHED / "debootstrap")},
             seconds=MAKE_SECONDS,
         )
-        for name, target in (("python", "python3"), ("pip", "pip3")):
-            (root / "usr/local/bin" / name).symlink_to(f"/usr/bin/{target}")
-        # it is a container's only Python, as in the image that this one stands for
-        (root / f"usr/lib/python{PYTHON}/EXTERNALLY-MANAGED").unlink()
+        run(
+            *("micromamba", "create", "--yes", "--quiet", "--always-copy"),
+            *("--prefix", f"{root}{PYTHON_PREFIX}", "--relocate-prefix", PYTHON_PREFIX),
+            *("--override-channels", "--channel", "conda-forge", f"python={PYTHON}", "pip"),
+            seconds=MAKE_SECONDS,
+        )
+        for name in ("python", "python3", "pip"):  # where the public image has them
+            (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
         unfinished = system().with_suffix(".part")
         run("tar", "--one-file-system", "-C", root, "-cf", unfinished, ".", seconds=MAKE_SECONDS)
         unfinished.rename(system())

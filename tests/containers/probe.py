@@ -1,4 +1,4 @@
-"""A server and a client that report what they see. This file runs in containers, on Python 3.11.
+"""A server and a client that report what they see. This file runs in containers.
 
 ``probe.py serve PORTS`` answers with its host name, the port and the caller's address.
 ``probe.py ask`` and ``probe.py watch`` read calls from stdin, and print a result for each.

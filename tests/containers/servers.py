@@ -45,7 +45,7 @@ def pass_message(run: Run) -> str:
     message = {"properties": {}, "routing_key": "jobs", "payload": "a job"}
     body = json.dumps(message | {"payload_encoding": "string"})
     _client(run, *api, "--data", body, f"{url}/exchanges/%2F/amq.default/publish")
-    return _client(run, "python3", "-c", CONSUME)
+    return _client(run, "/usr/bin/python3", "-c", CONSUME)  # Debian's, which has pika
 
 
 def replicate_key(run: Run) -> str:

@@ -97,7 +97,7 @@ REQUIREMENTS = {
     "package_python": Requirement(
         PACKAGE_PYTHON.exists, "install micromamba, and run make .bench/venv/.installed"
     ),
-    "maven": installed("maven and a JDK of version 17 or later", "mvn", "javac"),
+    "maven": installed("maven and a JDK of version 25 or later", "mvn", "javac"),
     "jq": installed("jq"),
     "openssl": installed("openssl"),
     "strace": installed("strace"),

@@ -6,7 +6,7 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.0</version>
+    <version>4.2.0</version>
     <relativePath/>
   </parent>
 
@@ -15,14 +15,14 @@
   <version>1</version>
 
   <properties>
-    <java.version>17</java.version>
-    <spring-cloud-consul.version>4.3.0</spring-cloud-consul.version>
+    <java.version>25</java.version>
+    <spring-cloud-consul.version>5.1.0</spring-cloud-consul.version>
   </properties>
 
   <dependencies>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-web</artifactId>
+      <artifactId>spring-boot-starter-webmvc</artifactId>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

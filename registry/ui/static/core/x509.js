@@ -11,7 +11,7 @@ const UTC_TIME = 0x17;
  */
 function values(bytes) {
   const found = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const [tag, first] = [bytes[at], bytes[at + 1]];
     const start = at + 2 + (first < 0x80 ? 0 : first - 0x80);
     const length = first < 0x80 ? first : bytes.subarray(at + 2, start).reduce((sum, byte) => sum * 256 + byte, 0);

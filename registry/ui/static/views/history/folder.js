@@ -110,7 +110,7 @@ export function folderTimeline(signal, prefix) {
 async function commonFolder(prefix, write) {
   const [{ Key, Index }] = write;
   let last = write[write.length - 1].Key;
-  for (let more = true; more; ) {
+  for (let more = true; more;) {
     const source = sources.keyEvents("deleted", prefix, `${Index}:${last}`);
     const { Changes, Next } = await read({ ...source, query: { ...source.query, limit: 1000 } });
     last = Changes.findLast((change) => change.Index === Index)?.Key ?? last;
