@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from support.processes import Agent
 
-IDLE_MEMORY = 80_000_000
-"""Bytes of resident memory that an idle agent stays below."""
+IDLE_MEMORY = 90_000_000
+"""Bytes of resident memory that an idle agent stays below. On Python 3.14, 0.6.0 needs 85 MB."""
 
 
 @pytest.mark.no_fork
