@@ -9,6 +9,7 @@ import ssl
 import sys
 import threading
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -126,11 +127,20 @@ class ExampleService(ThreadingHTTPServer):
         if not self.upstream:
             return HTTPStatus.OK, own
         try:
-            with LOCAL_OPENER.open(self.upstream, timeout=UPSTREAM_TIMEOUT) as answer:
-                theirs = answer.read(MAX_UPSTREAM_BYTES).decode(errors="replace").rstrip()
+            theirs = fetch(self.upstream, UPSTREAM_TIMEOUT, MAX_UPSTREAM_BYTES).rstrip()
         except (OSError, HTTPException) as error:
             return HTTPStatus.BAD_GATEWAY, f"{own}, cannot reach {self.upstream}: {error}"
         return HTTPStatus.OK, f"{own}\n{theirs}"
+
+
+def fetch(url: str, timeout: float, max_bytes: int | None = None) -> str:
+    """The body of a local ``url``. Raises OSError, also for an error status, or HTTPException."""
+    try:
+        with LOCAL_OPENER.open(url, timeout=timeout) as answer:
+            return str(answer.read(max_bytes).decode(errors="replace"))
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
 
 
 class ExampleHandler(BaseHTTPRequestHandler):

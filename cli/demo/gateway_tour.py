@@ -9,7 +9,7 @@ import msgspec
 from lictor.connect.envoy.launch import packaged_binary
 
 from .context import DemoContext
-from .example_service import LOCAL_OPENER
+from .example_service import fetch
 from .mesh_tour import ASK_TIMEOUT, SIDECAR_TIMEOUT
 from .narrator import say, show
 from .topology import LOOPBACK, gateway_entries
@@ -47,8 +47,7 @@ def show_gateway(context: DemoContext) -> None:
         nonlocal answer
         cluster.check()
         try:
-            with LOCAL_OPENER.open(url, timeout=ASK_TIMEOUT) as response:
-                answer = response.read().decode()
+            answer = fetch(url, ASK_TIMEOUT)
         except OSError:  # it does not listen yet
             return False
         return "db-1" in answer

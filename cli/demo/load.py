@@ -14,7 +14,7 @@ import msgspec
 
 from lictor.runtime.system import SystemClock
 
-from .example_service import LOCAL_OPENER
+from .example_service import fetch
 
 CLIENTS: Final = 8
 MEASURING_CLIENTS: Final = 4
@@ -130,7 +130,6 @@ def load_for(url: str, seconds: float, *, min_requests: int = 0) -> Sequence[Req
 def _answer_of(url: str) -> str:
     """The response body of ``url``; empty on failure."""
     try:
-        with LOCAL_OPENER.open(url, timeout=TIMEOUT) as answer:
-            return str(answer.read(MAX_ANSWER).decode(errors="replace"))
+        return fetch(url, TIMEOUT, MAX_ANSWER)
     except OSError, HTTPException:
         return ""

@@ -48,6 +48,14 @@ def check_peers(pid: int) -> None:
                 keepalive.check(one)
 
 
+def pidfd_open(pid: int) -> int:
+    """A descriptor of the process ``pid``. Raises OSError."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 @cache
 def _is_fatal() -> bool:
     """Whether seccomp kills a process for these calls, as systemd's filters do by default."""
@@ -66,9 +74,7 @@ def _sockets(pid: int) -> Iterator[socket.socket]:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
     if "Seccomp:\t2" in Path("/proc/self/status").read_text() and _is_fatal():
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
-    libc = ctypes.CDLL(None, use_errno=True)
-    if (process := libc.syscall(PIDFD_OPEN, pid, 0)) < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    libc, process = ctypes.CDLL(None, use_errno=True), pidfd_open(pid)
     try:
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             descriptor = libc.syscall(PIDFD_GETFD, process, int(entry.name), 0)

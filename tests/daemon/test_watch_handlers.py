@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 
 import msgspec
@@ -150,3 +151,13 @@ def test_the_condition_of_a_failing_handler_names_its_watch():
     for now in (0, 5, 10):  # noqa: B007 - the clock reads it
         conditions.note(lines[0]["event"], lines[0], is_error=True)
     assert "key shop/flags" in conditions.active()[0].detail
+
+
+def test_a_refusing_handler_is_logged_and_its_connection_closed(recwarn):
+    with serving(ExampleService("web", "web-1")) as service, capture_logs() as lines:
+        path = f"http://127.0.0.1:{service.port}/missing"
+        http = {"handler_type": "http", "http_handler_config": {"path": path}}
+        watches({"type": "nodes", **http})[0].handle("1", b"[]")
+    gc.collect()
+    assert [line["status"] for line in lines] == [404]
+    assert not recwarn

@@ -4,10 +4,10 @@ import json
 import subprocess
 from contextlib import contextmanager, suppress
 from urllib.parse import quote
-from urllib.request import urlopen
 
 import yaml
 
+from lictor.cli.demo.example_service import fetch
 from support import processes, programs
 from support.markdown import ROOT
 
@@ -39,8 +39,8 @@ def scraping(directory, *agents, interval="1s"):
 
     def query(expression):
         url = f"http://{address}/api/v1/query?query={quote(expression)}"
-        with suppress(OSError), urlopen(url, timeout=10) as response:  # it may not be up yet
-            return json.load(response)["data"]["result"]
+        with suppress(OSError):  # it may not be up yet
+            return json.loads(fetch(url, 10))["data"]["result"]
         return []
 
     with subprocess.Popen(command, env=programs.environment(program)) as server:

@@ -232,7 +232,8 @@ class Post:
             with self._opener().open(request, timeout=self.timeout) as response:
                 output = response.read(SHOWN_BYTES).decode(errors="replace")
         except urllib.error.HTTPError as error:
-            output = error.read(SHOWN_BYTES).decode(errors="replace")
+            with error:
+                output = error.read(SHOWN_BYTES).decode(errors="replace")
             status = error.code
             named.error("watch handler failed", status=status, output=output)
         except (OSError, ValueError, http.client.HTTPException) as error:

@@ -53,7 +53,8 @@ def test_an_idle_proxy_is_one_process_with_few_libraries(agent, tmp_path, monkey
     loaded = re.findall(r"^import '([\w.]+)' #", log, re.MULTILINE)
     modules = [name for name in loaded if name != "sitecustomize" and not name.startswith("_")]
     libraries = {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
-    assert libraries - {"colorama"} == LIBRARIES  # structlog loads it if MkDocs has installed it
+    # structlog and msgspec load these if another library has installed them
+    assert libraries - {"colorama", "typing_extensions"} == LIBRARIES
     registry = [name for name in modules if name.startswith("lictor.registry")]
     assert [name for name in registry if not REGISTRY.fullmatch(name)] == []
     assert {"http.client", "tempfile", "lictor.runtime.linux.mmsg"}.isdisjoint(modules)

@@ -20,6 +20,7 @@ from support.polling import wait_for
 from support.processes import MESH, lictor_command
 from support.runs import Runs, job, python
 
+from lictor.connect.envoy.sockets import pidfd_open
 from lictor.connect.firewall.kernel import FirewallError, Nftables
 from lictor.connect.firewall.rules import PortUse
 from lictor.run.firewall import lasting_tables
@@ -153,7 +154,7 @@ def kill_all(run):
         ending = []
         for pid in sorted(run.pids(), key=lambda it: b"lasting_tables" not in command_of(it)):
             with suppress(ProcessLookupError):
-                ending.append(os.pidfd_open(pid))
+                ending.append(pidfd_open(pid))
                 stack.callback(os.close, ending[-1])
                 os.kill(pid, signal.SIGKILL)
         for each in ending:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import urllib.error
 import urllib.request
 
@@ -88,3 +89,13 @@ def test_a_sidecar_is_registered_with_its_service():
         "Upstreams": [{"DestinationName": "api", "LocalBindPort": 9191}],
     }
     assert "Connect" not in alone
+
+
+def test_a_failing_upstream_is_reported_and_its_connection_closed(recwarn):
+    with serving(ExampleService("db", "db-1")) as db:
+        assert status(db.port, "/break", post=True) == 200
+        upstream = f"http://127.0.0.1:{db.port}/health"
+        with serving(ExampleService("web", "web-1", upstream=upstream)) as web:
+            assert status(web.port, "/") == 502
+    gc.collect()
+    assert not recwarn
