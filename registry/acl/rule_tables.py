@@ -210,7 +210,9 @@ class RuleTable:
 
     def _winners(self, names: Iterable[str], *, is_prefix: bool) -> Iterator[Winner]:
         own, shared = self.overlay.rules(is_prefix=is_prefix), self.base.rules(is_prefix=is_prefix)
-        return (held for name in names if (held := own.get(name) or shared.get(name)))
+        for name in names:
+            if held := own.get(name) or shared.get(name):
+                yield held
 
     def below(self, prefix: str) -> Iterator[Winner]:
         """The rule that applies to ``prefix``, and every rule at or below it, some repeatedly.

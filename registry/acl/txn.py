@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from os.path import commonprefix
 from typing import Any, Final
 
 from lictor.registry.errors import PermissionDenied
@@ -20,6 +19,7 @@ from lictor.registry.model.commands.txn import (
     Operation,
     ServiceOperation,
 )
+from lictor.registry.model.prefixes import common_prefix
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer
@@ -57,7 +57,7 @@ def require_key(authorizer: Authorizer, step: KeyOperation) -> None:
 
 def allows_folder_of(authorizer: Authorizer, keys: Sequence[str], access: Access) -> bool:
     """Whether ``access`` is allowed to all below the common prefix of ``keys``, and so to each."""
-    return authorizer.allows_all("key", commonprefix(keys), access)  # noqa: RUF071
+    return authorizer.allows_all("key", common_prefix(min(keys), max(keys)), access)
 
 
 def require_reading(authorizer: Authorizer, step: Operation) -> None:

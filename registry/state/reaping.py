@@ -13,8 +13,9 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from lictor.registry.limits.budget import metered, ordered
+from lictor.registry.model.prefixes import common_prefix
 
-from .history.fair_shares import common_prefix, oversized_groups
+from .history.fair_shares import oversized_groups
 from .sorted_keys import SortedKeys
 
 MAX_FLOORS: Final = 512

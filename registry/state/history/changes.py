@@ -31,10 +31,10 @@ from lictor.registry.errors import Gone, InvalidRequest
 from lictor.registry.limits.budget import batches, metered
 from lictor.registry.model.commands.kv import DeleteKeys
 from lictor.registry.model.history import Retention, timestamp
+from lictor.registry.model.prefixes import common_prefix
 from lictor.registry.state.table import Table, Topic
 
 from .applied import Applied, Change
-from .fair_shares import common_prefix
 from .gc_untracked import untracked
 from .holes import Holes, entry_name, key_names, prefix_name
 from .records import (

@@ -10,12 +10,10 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from lictor.registry.limits.budget import spend
-
-RUN: Final = 256
-"""Characters of long names that are compared at once."""
+from lictor.registry.model.prefixes import common_prefix
 
 
 class Group(NamedTuple):
@@ -25,17 +23,6 @@ class Group(NamedTuple):
     end: int
     prefix: str
     share: int
-
-
-def common_prefix(first: str, last: str) -> str:
-    """The longest text that both begin with."""
-    start = 0
-    while len(run := first[start : start + RUN]) == RUN and last.startswith(run, start):
-        start += RUN
-    for length, (one, other) in enumerate(zip(first[start:], last[start:], strict=False), start):
-        if one != other:
-            return first[:length]
-    return min(first, last)
 
 
 def equal_share(needs: Collection[int], budget: int) -> int:

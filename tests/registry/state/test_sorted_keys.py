@@ -5,8 +5,8 @@ from unittest.mock import patch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from lictor.registry.model.prefixes import common_prefix
 from lictor.registry.state import sorted_keys
-from lictor.registry.state.history.fair_shares import common_prefix
 from lictor.registry.state.sorted_keys import SortedKeys
 
 names = st.text("ab/\U0010ffff", max_size=4)
