@@ -91,7 +91,7 @@ def check_upgrade(small: Path, whole: Path, folder: Path) -> None:
     wheels.call("git", "archive", "--output", folder / "release.tar", RELEASE, cwd=REPOSITORY)
     wheels.call("tar", "-xf", folder / "release.tar", "-C", old)
     replace = ("install", "--no-deps", "--no-compile", "--force-reinstall")
-    pip(python, *replace, wheels.build(old))
+    pip(python, *replace, wheels.build(old), "typing-extensions")  # which its client needs
     for step, home in [
         (("install", small), "site-packages/lictor/"),
         ((*replace, whole), "site-packages/lictor/"),

@@ -19,7 +19,7 @@ var documents []byte
 var dropped = regexp.MustCompile(`(\.JWT|defaults\.Destination|\.LeastRequestConfig|\.Forwarding|\.Remote|\.ExtAuthz|\.ExtProc|^api-gateway\.TLS\.SDS)$`)
 
 // refusable matches the fields that Lictor lacks, and a redirect, which cannot be empty.
-var refusable = regexp.MustCompile(`(GatewayFailure|\.Consecutive5xx|Limits\.PassiveHealthCheck|^api-gateway.*\.(SDS|Defaults)|-route\..*\.(TLS|Limits)|\.Redirect)$`)
+var refusable = regexp.MustCompile(`(GatewayFailure|\.Consecutive5xx|Limits\.PassiveHealthCheck|^api-gateway.*\.(SDS|Defaults)|-route\..*\.(TLS|Limits)|^terminating-gateway.*\.Credential(Injection)?|\.Redirect)$`)
 
 func checkEntries(client *api.ConfigEntries, keys pemKeys) {
 	var raw []map[string]any
