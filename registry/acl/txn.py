@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from lictor.prefixes import common_prefix
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import batches
 from lictor.registry.model.commands.txn import (
@@ -19,7 +20,6 @@ from lictor.registry.model.commands.txn import (
     Operation,
     ServiceOperation,
 )
-from lictor.registry.model.prefixes import common_prefix
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer

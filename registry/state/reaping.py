@@ -12,8 +12,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from lictor.prefixes import common_prefix
 from lictor.registry.limits.budget import metered, ordered
-from lictor.registry.model.prefixes import common_prefix
 
 from .history.fair_shares import oversized_groups
 from .sorted_keys import SortedKeys

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from lictor.registry.model.prefixes import common_prefix
+from lictor.prefixes import common_prefix
 
 PAGE_KEYS: Final = 512
 """Keys of a new page. It is split at twice as many, and joins a neighbour below a quarter."""

@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import AnyWithStatus
+from lictor.prefixes import common_prefix
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
@@ -47,7 +48,6 @@ from lictor.registry.state.commands.rollback import key_changes, resolve
 from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.history import audit_log
 from lictor.registry.state.history import changes as history
-from lictor.registry.state.history.fair_shares import common_prefix
 from lictor.registry.state.history.records import Commit, Version
 from lictor.registry.state.mesh_config import as_read
 from lictor.registry.state.store import State

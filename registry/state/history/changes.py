@@ -27,11 +27,11 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from lictor.prefixes import common_prefix
 from lictor.registry.errors import Gone, InvalidRequest
 from lictor.registry.limits.budget import batches, metered
 from lictor.registry.model.commands.kv import DeleteKeys
 from lictor.registry.model.history import Retention, timestamp
-from lictor.registry.model.prefixes import common_prefix
 from lictor.registry.state.table import Table, Topic
 
 from .applied import Applied, Change

@@ -12,8 +12,8 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import NamedTuple
 
+from lictor.prefixes import common_prefix
 from lictor.registry.limits.budget import spend
-from lictor.registry.model.prefixes import common_prefix
 
 
 class Group(NamedTuple):

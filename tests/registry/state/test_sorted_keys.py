@@ -5,7 +5,7 @@ from unittest.mock import patch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lictor.registry.model.prefixes import common_prefix
+from lictor.prefixes import common_prefix
 from lictor.registry.state import sorted_keys
 from lictor.registry.state.sorted_keys import SortedKeys
 
