@@ -23,9 +23,11 @@ NOBODY = 65534
 
 @cache
 def as_nobody():
-    """The prefix of a command. It may read any file only if Python is in a private directory."""
+    """A command's prefix. It may read any file only if Python or dig is in a private folder."""
     plain = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
     probe = [*plain, "env", *lictor_command(), "version"]
+    if dig := programs.find("dig"):
+        probe = [*plain, "sh", "-c", 'test -x "$0" && "$@"', dig, *lictor_command(), "version"]
     if subprocess.run(probe, capture_output=True, timeout=60, check=False).returncode == 0:
         return plain
     return [*plain, "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]

@@ -61,7 +61,8 @@ def key_source(provider: JWTProvider) -> tuple[JSON, list[Definition]]:
     if not (path := source.local.filename):
         if not _has_keys(source.local.jwks):  # Envoy would reject the filter of all providers
             raise BadSetting("its JWKS has no usable key")
-        return {"local_jwks": {"inline_bytes": source.local.jwks}}, []
+        url_safe = source.local.jwks.replace("+", "-").replace("/", "_")  # as protobuf decodes it
+        return {"local_jwks": {"inline_bytes": url_safe}}, []
     authority = f"{hashlib.sha256(path.encode()).hexdigest()[:16]}.invalid"
     every = duration(LOCAL_INTERVAL)
     fetch = _remote(name, RemoteJWKS(uri=f"http://{authority}/key-file"))

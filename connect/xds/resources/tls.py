@@ -69,7 +69,7 @@ def tickets_secret(leaf: Leaf) -> Built:
     Envoy's own would change whenever it reads a certificate's file again.
     """
     key = hashlib.shake_256(f"session tickets {leaf.key_pem}".encode()).digest(80)
-    keys = [{"inline_bytes": base64.b64encode(key).decode()}]
+    keys = [{"inline_bytes": base64.urlsafe_b64encode(key).decode()}]  # protobuf decodes that form
     yield Definition(SECRET, {"name": TICKETS, "session_ticket_keys": {"keys": keys}})
 
 
