@@ -230,12 +230,27 @@ class Neighbor(Part, frozen=True):
     """The ports that take plain TCP, so that a call to one passes through."""
 
 
+class LocalPeer(Part, frozen=True):
+    """A neighbor that the caller's own node proxy serves, so that a call to it takes one hop."""
+
+    hosts: tuple[str, ...]
+    """The neighbor's addresses in the networks that it shares with the caller."""
+    closed: tuple[int, ...] = ()
+    """The ports that are closed to the mesh."""
+
+
 class OwnContainer(Part, frozen=True):
-    """The container that a sidecar serves with all its ports."""
+    """The container or pod that a proxy serves with all its ports."""
 
     inbound: Address | None = None
     """The listener to which the kernel redirects the mesh's calls to all but the declared port."""
     addresses: tuple[str, ...] = ()
+    listening: tuple[str, ...] = ()
+    """Those of ``addresses`` at which the program listens on its declared port."""
+    local_peers: dict[str, LocalPeer] = msgspec.field(default_factory=dict)
+    """The neighbors that the same node proxy serves, by proxy ID."""
+    awaited: tuple[str, ...] = ()
+    """The addresses of neighbors that are starting. A call to one waits."""
 
 
 class Upstream(Part, frozen=True):

@@ -25,8 +25,8 @@ from docker.utils import kwargs_from_env
 from support.polling import attempts
 from support.processes import REPOSITORY
 
+from lictor.connect.units.model import CLOSED
 from lictor.sync.docker.mesh_plan import SUFFIX
-from lictor.sync.docker.sidecar_settings import CLOSED
 
 ROUNDS = 5
 PROJECT = "lictor-bench"

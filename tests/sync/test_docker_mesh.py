@@ -15,6 +15,7 @@ from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Neighbor, Upstream
+from lictor.connect.units.model import CLOSED, Table
 from lictor.run.container.builtin_proxy import calls_unready_neighbor
 from lictor.run.container.instance import (
     application_host,
@@ -31,7 +32,6 @@ from lictor.sync.docker.mesh_report import MeshReport
 from lictor.sync.docker.observer import Observer
 from lictor.sync.docker.options import Options
 from lictor.sync.docker.plan import AgentState, Check, plan
-from lictor.sync.docker.sidecar_settings import CLOSED, Table
 from lictor.sync.errors import EngineError
 
 TEMPLATE = Template("image", "/agent", "socket", "/sync", "lictor")

@@ -6,7 +6,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lictor.sync.docker.sidecar_settings import Probe, Settings
+from lictor.connect.units.model import Probe, Unit
 from lictor.sync.pods.inject import Injection
 
 OTHERS = "# a comment\nkind: Service\nspec: {ports: [{port: 0x50}]}   # stays\n"
@@ -52,7 +52,7 @@ def injected(document):
     for key in ("jobTemplate", "template"):
         found = found["spec"].get(key, found)
     spec = found["spec"]
-    return added, spec, msgspec.json.decode(spec["initContainers"][1]["args"][-1], type=Settings)
+    return added, spec, msgspec.json.decode(spec["initContainers"][1]["args"][-1], type=Unit)
 
 
 @pytest.mark.parametrize("kind", ["Pod", "Deployment", "CronJob", "Rollout"])

@@ -4,14 +4,14 @@ import msgspec
 import pytest
 
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.units.model import PodSettings, Unit
 from lictor.run.container.instance import neighbors_of
-from lictor.sync.docker.sidecar_settings import PodSettings, Settings
 from lictor.sync.objects import EndpointSlice, Pod, Service
 from lictor.sync.pods.table import LINGER, LingeringFrontends, Plan
 
 
 def pod(number, name="web", namespace="shop", *, phase="Running", args=None, **settings):
-    own = Settings(container="", name=name, pod=PodSettings((80, 81)), **({"port": 80} | settings))
+    own = Unit(container="", name=name, pod=PodSettings((80, 81)), **({"port": 80} | settings))
     sidecar = {"name": "lictor-sidecar", "args": args or [msgspec.json.encode(own).decode()]}
     metadata = {"uid": str(number), "name": f"pod-{number}", "namespace": namespace}
     metadata["labels"] = {"app": "web", "number": str(number)}
@@ -39,7 +39,7 @@ def plan(pods, ready=(), unready=(), *, target=80, protocol="TCP", owners=(), **
 
 def dialed(found, caller=9):
     """Where the calls of the pod ``caller`` to the Service go; ``None`` for the node's proxy."""
-    own = Settings(container=str(caller), name="web--shop", networks=("pods",))
+    own = Unit(container=str(caller), name="web--shop", networks=("pods",))
     for (port,) in neighbors_of(own, found.table).frontends.values():
         assert port.addresses == (Address(host="10.96.0.1", port=8000),)
         return {f"{host.removeprefix('10.0.0.')}:{at}" for _, host, at in port.backends}

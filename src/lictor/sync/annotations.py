@@ -5,22 +5,18 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from lictor.runtime.os_text import FALSE, TRUE
+from lictor.connect.units.labels import BOOLEANS, MAX_NUMBER, META_KEY, split_tags
 
 from .errors import Problem
 from .objects import ANNOTATION, Port, Service
 from .options import LABEL, Options
 
-BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
 OWN_META: Final = ("external-source", "external-k8s-")
 """Prefixes of the meta keys that only the sync sets."""
 SERVICE_NAME: Final = re.compile(r"[\w.-]{1,253}")
-META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 MAX_META_VALUE_BYTES: Final = 512
 MAX_META_PAIRS: Final = 64 - 8
 """The catalog's limit, less the sync's own keys."""
-MAX_NUMBER: Final = 65535
-"""Of a port, and of a weight."""
 
 
 class Annotations:
@@ -114,12 +110,6 @@ class Annotations:
             else:
                 meta[key] = value
         return meta
-
-
-def split_tags(text: str) -> list[str]:
-    """The tags between the commas of ``text``. A backslash escapes a comma."""
-    parts = (part.replace("\\,", ",").strip() for part in re.split(r"(?<!\\),", text))
-    return list(filter(None, parts))
 
 
 def _number(text: str) -> int:

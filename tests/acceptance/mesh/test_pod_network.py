@@ -15,7 +15,7 @@ from support.namespaces import Namespace
 from support.polling import wait_for
 from support.tls_contexts import server_context
 
-from lictor.sync.docker.sidecar_settings import PROBE_PORT, PodSettings, Probe, Settings
+from lictor.connect.units.model import PROBE_PORT, PodSettings, Probe, Unit
 
 pytestmark = [
     pytest.mark.needs_root,
@@ -59,7 +59,7 @@ def get(port, path="/200"):
 
 
 def test_a_pod_is_closed_but_for_its_public_port_and_its_probes():
-    own = Settings(
+    own = Unit(
         container="",
         name="web",
         port=DECLARED,

@@ -10,7 +10,7 @@ import time
 import msgspec
 
 from lictor.connect.firewall.kernel import FirewallError
-from lictor.sync.docker.sidecar_settings import LOG_TIME, USER, Settings
+from lictor.connect.units.model import LOG_TIME, USER, Unit
 
 from .network import capture
 
@@ -18,7 +18,7 @@ from .network import capture
 def main() -> None:
     """Run with the settings in the first argument."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # process 1 would ignore it
-    settings = msgspec.json.decode(sys.argv[1], type=Settings)
+    settings = msgspec.json.decode(sys.argv[1], type=Unit)
     try:
         sockets = capture(settings)
     except (FirewallError, OSError) as error:

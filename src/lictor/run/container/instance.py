@@ -19,6 +19,7 @@ from lictor.client.errors import AgentError
 from lictor.connect.firewall.connections import LISTENING, tcp_sockets
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.proxycfg.neighbors import (
+    ALLOW,
     INBOUND_PORT,
     IS_POD,
     NEIGHBORS,
@@ -27,6 +28,14 @@ from lictor.connect.proxycfg.neighbors import (
     ProxyFrontend,
 )
 from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor, Snapshot
+from lictor.connect.units.model import (
+    DROPPED_UDP,
+    OTHER_PORTS,
+    SIDECAR_PORT,
+    Frontend,
+    Table,
+    Unit,
+)
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
 from lictor.run.health import Health, Result, probe
@@ -36,14 +45,6 @@ from lictor.run.registration import TTL, report_health
 from lictor.run.sockets import is_listening
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
-from lictor.sync.docker.sidecar_settings import (
-    DROPPED_UDP,
-    OTHER_PORTS,
-    SIDECAR_PORT,
-    Frontend,
-    Settings,
-    Table,
-)
 
 from .network import OUTBOUND_PORT
 
@@ -51,7 +52,7 @@ RETRY_INTERVAL: Final = 3.0
 MAX_DROPPED: Final = 16
 
 
-def neighbors_of(settings: Settings, table: Table) -> Neighbors:
+def neighbors_of(settings: Unit, table: Table) -> Neighbors:
     """The addresses at which this container calls others of the mesh, in its own networks."""
     services: dict[str, tuple[Address, ...]] = defaultdict(tuple)
     sidecars: dict[str, Address] = {}
@@ -98,7 +99,7 @@ def _for_proxy(frontend: Frontend, own: str) -> ProxyFrontend:
     return ProxyFrontend(addresses, tuple(backends), frontend.is_declared)
 
 
-def gone_hosts(settings: Settings, table: Table, snapshot: Snapshot | None) -> set[str]:
+def gone_hosts(settings: Unit, table: Table, snapshot: Snapshot | None) -> set[str]:
     """The addresses of former neighbors for which no other instance answers.
 
     Without a ``snapshot``, any service may have an instance on another host.
@@ -139,7 +140,7 @@ def _udp_ports() -> set[int]:
 class ContainerInstance:
     """Registers and checks the service instance that ``settings`` describe."""
 
-    def __init__(self, agent: AgentLink, runtime: Runtime, settings: Settings) -> None:
+    def __init__(self, agent: AgentLink, runtime: Runtime, settings: Unit) -> None:
         self._agent, self._runtime, self._settings = agent, runtime, settings
         host, port = settings.advertised
         proxy = {
@@ -150,6 +151,7 @@ class ContainerInstance:
                 "bind_port": SIDECAR_PORT,
                 INBOUND_PORT: 0 if settings.is_job else OTHER_PORTS,
                 OWN_ADDRESSES: " ".join(settings.addresses),
+                **({} if settings.allow is None else {ALLOW: settings.allow}),
                 **({IS_POD: True} if settings.pod else {}),
             },
         }

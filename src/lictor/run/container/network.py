@@ -15,13 +15,13 @@ from typing import Final, NamedTuple
 from lictor.connect.firewall import connections, netlink, rules
 from lictor.connect.firewall.kernel import FirewallError, Nftables
 from lictor.connect.firewall.sources import FIXED_SOURCES
-from lictor.sync.docker.sidecar_settings import (
+from lictor.connect.units.model import (
     CLOSED,
     OTHER_PORTS,
     PROBE_PORT,
     SIDECAR_PORT,
     USER,
-    Settings,
+    Unit,
 )
 
 OUTBOUND_PORT: Final = 15001
@@ -38,7 +38,7 @@ class Sockets(NamedTuple):
     """Receives the UDP packets that are dropped."""
 
 
-def capture(settings: Settings) -> Sockets | None:
+def capture(settings: Unit) -> Sockets | None:
     """Close the container's ports, and redirect its calls to the sockets that are returned.
 
     A sidecar without a service only closes the ports, and gets ``None``.
@@ -68,7 +68,7 @@ def capture(settings: Settings) -> Sockets | None:
     return sockets._replace(dropped=dropped)
 
 
-def capture_pod(own: Settings) -> None:
+def capture_pod(own: Unit) -> None:
     """Install the rules before any program of the pod runs. Raises FirewallError or OSError."""
     ports = rules.ContainerPorts(
         public=[*own.public, (PROBE_PORT, "tcp")],
@@ -83,14 +83,14 @@ def capture_pod(own: Settings) -> None:
         _redirect(firewall, own, ())
 
 
-def listen(settings: Settings) -> Sockets:
+def listen(settings: Unit) -> Sockets:
     """Open the sockets to which the rules lead. Raises OSError."""
     dns = socket.socket(type=socket.SOCK_DGRAM)
     dns.bind(("127.0.0.1", DNS_PORT))
     return Sockets([] if settings.needs_envoy else _listen_for_calls(), dns, _name_server(), None)
 
 
-def _redirect(firewall: Nftables, settings: Settings, subnets: Sequence[str]) -> None:
+def _redirect(firewall: Nftables, settings: Unit, subnets: Sequence[str]) -> None:
     firewall.run(rules.container_outbound(USER, OUTBOUND_PORT, _name_server(), DNS_PORT, subnets))
     # A call to a closed port is being retried, and the next attempt must meet the new rules.
     for each in connections.tcp_sockets(connections.CONNECTING):
@@ -110,7 +110,7 @@ def refuse_calls(host: str) -> None:
         link.sendto(b"", (host, 9))
 
 
-def _close_ports(firewall: Nftables, own: Settings) -> tuple[rules.ContainerPorts, list[int]]:
+def _close_ports(firewall: Nftables, own: Unit) -> tuple[rules.ContainerPorts, list[int]]:
     """Close the ports. Return who may still reach which, and the closed ones with a listener."""
     ports = rules.ContainerPorts(
         public=own.public,

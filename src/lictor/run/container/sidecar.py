@@ -20,14 +20,14 @@ from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.admin import readiness
 from lictor.connect.sidecar.lifetime import is_connected, stop_on_signal
 from lictor.connect.sidecar.options import AgentAddress
+from lictor.connect.units import model as shared
+from lictor.connect.units.model import Table, Unit
 from lictor.process.log_output import LOGS
 from lictor.run.agent import AgentLink
 from lictor.run.waiting import Deadline
 from lictor.runtime.credentials import FollowedFiles
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
-from lictor.sync.docker import sidecar_settings as shared
-from lictor.sync.docker.sidecar_settings import Settings, Table
 
 from .instance import ContainerInstance, gone_hosts, listening_hosts_by_netlink, neighbors_of
 from .network import OUTBOUND_PORT, Sockets, refuse_calls
@@ -40,7 +40,7 @@ LEAVE_TIMEOUT: Final = 1.0
 """Seconds for the last report and the deregistration. The sync and the agent also clean up."""
 
 
-def run(settings: Settings, sockets: Sockets | None) -> None:
+def run(settings: Unit, sockets: Sockets | None) -> None:
     """Run the sidecar. Without ``sockets``, only wait, so that the sync sees the ports closed."""
 
     async def work(runtime: Runtime, stopping: asyncio.Event) -> None:
@@ -85,7 +85,7 @@ class Sidecar:
     """The sidecar of one container or pod."""
 
     def __init__(
-        self, agent: AgentLink, runtime: Runtime, settings: Settings, sockets: Sockets
+        self, agent: AgentLink, runtime: Runtime, settings: Unit, sockets: Sockets
     ) -> None:
         self._clock, self._settings, self._sockets = runtime.clock, settings, sockets
         self._agent = agent
@@ -188,7 +188,7 @@ async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
         await clock.sleep(RESTART_PAUSE)
 
 
-def agent_address(settings: Settings, token_file: str = "") -> AgentAddress:
+def agent_address(settings: Unit, token_file: str = "") -> AgentAddress:
     """The agent's socket in the mounted folder."""
     path = f"{shared.AGENT_FOLDER}/{settings.agent_socket}"
     return AgentAddress(

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from lictor.connect.firewall.kernel import FirewallError
 from lictor.connect.records import POD_NAME
+from lictor.connect.units.model import CLOSED, POD_NETWORK, SIDECAR_PORT, Unit
 from lictor.run.container.network import capture_pod, listen
-from lictor.sync.docker.sidecar_settings import CLOSED, POD_NETWORK, SIDECAR_PORT, Settings
 
 
 def main() -> None:
@@ -22,7 +22,7 @@ def main() -> None:
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
     addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda it: ":" in it))
-    injected = msgspec.json.decode(sys.argv[2], type=Settings)
+    injected = msgspec.json.decode(sys.argv[2], type=Unit)
     settings = replace(
         injected,
         meta=injected.meta | {POD_NAME: os.environ["POD_NAME"]},

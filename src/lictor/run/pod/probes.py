@@ -15,10 +15,10 @@ import structlog
 
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.admin import MISSING, TEXT, Response
+from lictor.connect.units.model import Probe
 from lictor.run.health import probe
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tls_context import new_context
-from lictor.sync.docker.sidecar_settings import Probe
 
 log = structlog.get_logger("run")
 

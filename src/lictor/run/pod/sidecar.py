@@ -18,6 +18,7 @@ from lictor.client.core.login import log_out
 from lictor.client.errors import ClientError
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.admin import TIMEOUT, AdminServer
+from lictor.connect.units.model import PROBE_PORT, Unit
 from lictor.run.agent import AgentLink
 from lictor.run.container.network import Sockets
 from lictor.run.container.sidecar import Sidecar, agent_address, read_table, run_process
@@ -26,7 +27,6 @@ from lictor.run.options import LoginPlan, RunFailed
 from lictor.run.registration import register_again
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
-from lictor.sync.docker.sidecar_settings import PROBE_PORT, Settings
 from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER, UID_META
 
 from .probes import Probes
@@ -35,12 +35,12 @@ LEAVE_TIMEOUT: Final = 8.0
 """Seconds that a stopping sidecar has to deregister its service and to log out."""
 
 
-def run(settings: Settings, sockets: Sockets) -> None:
+def run(settings: Unit, sockets: Sockets) -> None:
     """Run the pod's sidecar until the kubelet stops it, after the application has ended."""
     run_process(partial(_serve, settings, sockets), LEAVE_TIMEOUT)
 
 
-async def _serve(own: Settings, sockets: Sockets, runtime: Runtime, stop: asyncio.Event) -> None:
+async def _serve(own: Unit, sockets: Sockets, runtime: Runtime, stop: asyncio.Event) -> None:
     declared = own.pod.probes if own.pod else ()
     probes, deadline = Probes(runtime, own.address, declared), Deadline(runtime.clock, 0)
     everywhere = Address(host="", port=PROBE_PORT, dual_stack=True)
@@ -78,7 +78,7 @@ async def _serve(own: Settings, sockets: Sockets, runtime: Runtime, stop: asynci
             sys.exit(f"Error: {error}")
 
 
-async def _log_out_former(own: Settings, runtime: Runtime) -> None:
+async def _log_out_former(own: Unit, runtime: Runtime) -> None:
     """Log out any ACL token that a killed sidecar of this pod has left behind.
 
     If the logout fails, the token still expires.

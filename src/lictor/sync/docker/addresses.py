@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from ipaddress import ip_address
 
-from .containers import Container, Port, Unusable
+from lictor.connect.units.labels import Port, Unusable
+
+from .containers import Container
 from .options import Options
 
 

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
+from lictor.connect.units.labels import Port
+
 STOP_MARGIN: Final = 60.0
 """Seconds beyond a container's stop timeout: no event shows the timeout of ``docker stop -t``."""
 _SIGNALS: Final = {
@@ -15,17 +17,6 @@ _SIGNALS: Final = {
     "TERM": 15, "CONT": 18, "WINCH": 28, "PWR": 30, "RTMIN+3": 37, "RTMIN+4": 38,
 }  # fmt: skip
 """The numbers on Linux, where the engine runs even if the sync does not."""
-
-
-class Unusable(Exception):
-    """A container cannot be registered, for the reason in the message."""
-
-
-class Port(NamedTuple):
-    """A port inside a container."""
-
-    number: int
-    protocol: str = "tcp"
 
 
 class _Object(Struct, frozen=True, rename="pascal"):

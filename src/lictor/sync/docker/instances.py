@@ -9,11 +9,13 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct, field
 
 from lictor.connect.records import CONTAINER_NAME
+from lictor.connect.units import labels
+from lictor.connect.units.labels import Unusable
 from lictor.sync.errors import Problem
 
-from . import labels, registrator
+from . import registrator
 from .addresses import Addresses, authority
-from .containers import Container, Listing, Unusable
+from .containers import Container, Listing
 from .options import Options
 
 ENGINE: Final = "external-docker-engine"

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 
 from lictor.client.errors import BadConnectionSettings
 from lictor.connect.intentions.gaps import ALL, SYNC, Gap
+from lictor.connect.units.labels import MESH
 from lictor.sync.errors import DeadSocket, EngineError, Problem, SyncError
 from lictor.sync.term import Retries, log
 
 from .containers import Container, Listing
 from .engine import Engine
-from .labels import MESH
 from .mesh_folder import Folder, no_image
 from .mesh_gaps import Gaps
 from .mesh_plan import DIGEST, OWNER, SUFFIX, Sidecars, Template, owner_of

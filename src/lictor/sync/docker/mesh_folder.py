@@ -11,13 +11,13 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.units.model import TABLE_FILE, TOKEN_FILE, Table
 from lictor.runtime.system import SystemDisk
 from lictor.sync.errors import EngineError, SyncError
 
 from .containers import Details
 from .engine import Engine
 from .mesh_plan import Template
-from .sidecar_settings import TABLE_FILE, TOKEN_FILE, Table
 
 IMAGES_FILE: Final = "images.json"
 

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from lictor.connect.intentions.gaps import Gap
+from lictor.connect.units.model import CLOSED, LOG_TIME
 from lictor.shell import command_line
 
 from .containers import Container
 from .engine import Engine
 from .mesh_plan import SUFFIX, gap_of
-from .sidecar_settings import CLOSED, LOG_TIME
 
 CLOSE_TIME: Final = 8.0
 """Seconds that a sidecar has to close a container's ports, before they are reported as open."""

@@ -2,7 +2,7 @@
 
 Invariants
     I1  A container with invalid labels gets a sidecar that only closes its ports.
-    I2  Labels reach a sidecar only as :class:`Settings`, never as its image, mounts or privileges.
+    I2  Labels reach a sidecar only as :class:`Unit`, never as its image, mounts or privileges.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ from msgspec.structs import replace
 
 from lictor.connect.intentions.gaps import Gap
 from lictor.connect.records import CONTAINER_NAME
-from lictor.sync.annotations import BOOLEANS
+from lictor.connect.units import labels
+from lictor.connect.units.labels import BOOLEANS, Port, Unusable
+from lictor.connect.units.mesh_labels import public_ports
+from lictor.connect.units.model import AGENT_FOLDER, MODULE, SYNC_FOLDER, Place, Table, Unit
 from lictor.sync.errors import Problem
 
-from . import labels, mesh_labels
-from .containers import Container, Listing, Port, Unusable
+from . import mesh_labels
+from .containers import Container, Listing
 from .instances import CONTAINER_ID, contenders
 from .options import Options
-from .sidecar_settings import AGENT_FOLDER, MODULE, SYNC_FOLDER, Place, Settings, Table
 
 OWNER: Final = "external-docker-mesh"
 """A label of each sidecar, and a metadata key of its registration."""
@@ -65,7 +67,7 @@ class Sidecars:
     ) -> None:
         self._containers = {each.id: each for each in listing.containers}
         self._configs = listing.configs
-        self.settings: dict[str, Settings] = {}
+        self.settings: dict[str, Unit] = {}
         self.problems: list[Problem] = []
         self.gaps: list[Gap] = []
         """The containers that can have no sidecar."""
@@ -111,13 +113,13 @@ class Sidecars:
             return
         if not container.addresses:
             raise Unusable("it has no network")
-        self.settings[container.id] = Settings(container=container.id)  # I1
+        self.settings[container.id] = Unit(container=container.id)  # I1
         if image is None:
             raise Unusable("its image is gone, so its labels may be the image's: recreate it")
         own = mesh_labels.own_labels(container, image)
         labels.boolean(own, "lictor.ignore")
-        public = mesh_labels.public_ports(mesh_labels.published_ports(container), own)
-        self.settings[container.id] = Settings(container=container.id, public=public)
+        public = public_ports(mesh_labels.published_ports(container), own)
+        self.settings[container.id] = Unit(container=container.id, public=public)
         if (config := self._configs.get(container.id)) is None:
             raise Unusable("it cannot be inspected")
         settings = mesh_labels.settings_of(container, config, own, options.host_address)
@@ -131,7 +133,7 @@ class Sidecars:
     def _refuse(self, container: Container, reason: str) -> None:
         self.problems.append(Problem(container.name, reason))
         if found := self.settings.get(container.id):
-            self.settings[container.id] = Settings(container=container.id, public=found.public)
+            self.settings[container.id] = Unit(container=container.id, public=found.public)
 
     def _places(self, before: Iterable[Place]) -> tuple[Place, ...]:
         """Each address with its service, also of former containers: nginx keeps calling those."""
@@ -189,7 +191,7 @@ def owner_of(container: Container) -> str:
     return (container.labels or {}).get(OWNER, "") if is_sidecar else ""
 
 
-def _config(container: Container, settings: Settings, template: Template) -> dict[str, Any]:
+def _config(container: Container, settings: Unit, template: Template) -> dict[str, Any]:
     meta = settings.meta | {
         "external-source": "docker",
         OWNER: template.owner,

@@ -13,15 +13,15 @@ from lictor.client import AgentError, Client, PermissionDenied
 from lictor.client.core.registration import REGISTER
 from lictor.connect.intentions.gaps import ALL, SYNC, Gap
 from lictor.connect.records import DOCKER_MESH_SERVICE
+from lictor.connect.units.labels import PUBLIC
+from lictor.connect.units.model import DROPPED_UDP
 from lictor.shell import command_line
 from lictor.sync.errors import Problem
 
 from .instances import CONTAINER_ID
-from .labels import PUBLIC
 from .mesh import Mesh, Status
 from .mesh_plan import OWNER, SUFFIX
 from .plan import AgentState
-from .sidecar_settings import DROPPED_UDP
 
 TTL: Final = 12.0
 """Seconds. The catalog then shows within 15 s that the sync has stopped."""

@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from .containers import Config, Container, Port, Unusable
-from .labels import Request, parse_port
+from lictor.connect.units.labels import Port, Request, Unusable, parse_port
+
+from .containers import Config, Container
 
 VARIABLE: Final = re.compile(r"SERVICE_([0-9]+_)?(NAME|TAGS|ID|IGNORE|CHECK_[A-Z_]+)=")
 """The variables that are read. Another one may hold a secret, even if it has this prefix."""

@@ -11,11 +11,10 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import PROTOCOLS
-from lictor.sync.docker import labels, mesh_labels
-from lictor.sync.docker import sidecar_settings as shared
-from lictor.sync.docker.containers import Port, Unusable
-from lictor.sync.docker.labels import BALANCE, MESH, PUBLIC
-from lictor.sync.docker.sidecar_settings import PROBE_PORT, PodSettings, Probe, Settings
+from lictor.connect.units import labels, mesh_labels
+from lictor.connect.units import model as shared
+from lictor.connect.units.labels import BALANCE, MESH, PUBLIC, Port, Unusable
+from lictor.connect.units.model import PROBE_PORT, PodSettings, Probe, Unit
 
 from . import manifests, names
 
@@ -154,7 +153,7 @@ def _annotations(document: Object) -> Iterator[tuple[str, str]]:
             raise Unusable(f"its annotation {key!r} is not {MESH}")
 
 
-def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> Settings:
+def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> Unit:
     spec = pod["spec"]
     for key in ("hostNetwork", "hostPID", "shareProcessNamespace"):
         if str(spec.get(key)).lower() in {"true", "yes", "on", "y"}:
@@ -202,7 +201,7 @@ def _resources(containers: list[Object]) -> Object:
     return {"requests": {"cpu": "10m", "memory": "48Mi"}} | ({"limits": limits} if limits else {})
 
 
-def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Settings:
+def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Unit:
     """Build the sidecar's settings from the annotations ``own``, and redirect the pod's probes.
 
     The network probes of ``containers`` are changed to call the sidecar, which runs them.
@@ -218,7 +217,7 @@ def _settings(containers: list[Object], own: dict[str, str], former: Object | No
     if not public and own.get(PUBLIC, "false").lower() != "false":
         raise Unusable(f"it has no hostPort, so {PUBLIC} must list its ports")
     settings = mesh_labels.requested(own, exposed, public, published=public)
-    before = msgspec.json.decode(former["args"][-1], type=Settings).pod if former else None
+    before = msgspec.json.decode(former["args"][-1], type=Unit).pod if former else None
     probes: list[Probe] = []
     for each in containers:
         for hook in (each.get("lifecycle") or {}).values():
@@ -289,7 +288,7 @@ def _volumes() -> dict[str, tuple[str, Object]]:
     }
 
 
-def _containers(image: str, text: str, settings: Settings) -> list[Object]:
+def _containers(image: str, text: str, settings: Unit) -> list[Object]:
     """Build the pod's two added containers: one installs the firewall rules, one is the sidecar."""
     fields = {"POD_NAME": "metadata.name", "POD_UID": "metadata.uid", "POD_IPS": "status.podIPs"}
 

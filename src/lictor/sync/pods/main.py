@@ -18,11 +18,11 @@ import msgspec
 from lictor.client import Client, NotFound
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.records import POD_MESH_SERVICE
+from lictor.connect.units.model import TABLE_FILE
 from lictor.process.signals import until_interrupted
 from lictor.runtime.system import SystemDisk
 from lictor.sync.api import Kubernetes, connect
 from lictor.sync.docker.mesh_report import ProblemCheck
-from lictor.sync.docker.sidecar_settings import TABLE_FILE
 from lictor.sync.errors import Problem, SyncError
 from lictor.sync.health import Health
 from lictor.sync.informer import Informer

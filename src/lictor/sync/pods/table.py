@@ -15,16 +15,15 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions.gaps import Gap
-from lictor.sync.annotations import BOOLEANS, MAX_NUMBER
-from lictor.sync.docker import mesh_labels
-from lictor.sync.docker.labels import MESH, PUBLIC
-from lictor.sync.docker.sidecar_settings import (
+from lictor.connect.units import mesh_labels
+from lictor.connect.units.labels import BOOLEANS, MAX_NUMBER, MESH, PUBLIC
+from lictor.connect.units.model import (
     POD_NETWORK,
     SIDECAR_PORT,
     Frontend,
     Member,
-    Settings,
     Table,
+    Unit,
 )
 from lictor.sync.errors import Problem
 from lictor.sync.objects import SERVICE_LABEL, Endpoint, EndpointSlice, Pod, Port, Service
@@ -92,7 +91,7 @@ class Plan:
     ) -> None:
         self._node, self._owners = node, owners
         self._by_host: dict[str, Member] = {}
-        self._local: dict[str, Settings] = {}
+        self._local: dict[str, Unit] = {}
         """The settings of this node's pods, by proxy ID."""
         self._instances: dict[str, list[Pod]] = defaultdict(list)
         """The pods that are in the catalog, by service."""
@@ -135,10 +134,10 @@ class Plan:
                 cause = "it has no sidecar: pass its manifest through `lictor connect inject`"
                 yield Gap(_name(pod), "this pod", cause)
 
-    def _settings_of(self, pod: Pod) -> Settings | None:
+    def _settings_of(self, pod: Pod) -> Unit | None:
         texts = [it.args[-1] for it in pod.spec.init_containers if it.name == SIDECAR and it.args]
         try:
-            own = msgspec.json.decode(texts[0], type=Settings)
+            own = msgspec.json.decode(texts[0], type=Unit)
         except IndexError, ValueError:
             return None
         ports = [

@@ -1,4 +1,4 @@
-"""What a sync tells the sidecars of containers and pods. Their image may be of another release."""
+"""The units of a node, as a sync describes them. A pod's sidecar may be of another release."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct, field
 
 MODULE: Final = "lictor.run.container"
-"""The sidecar's program, whose argument is :class:`Settings`, as JSON."""
+"""The sidecar's program, whose argument is :class:`Unit`, as JSON."""
 AGENT_FOLDER: Final = "/run/agent"
 SYNC_FOLDER: Final = "/run/sync"
 """The sidecar's two mounts. They are folders, because a mounted file cannot be replaced."""
@@ -47,8 +47,8 @@ class PodSettings(Struct, frozen=True, omit_defaults=True):
     probes: tuple[Probe, ...] = ()
 
 
-class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What never changes for one sidecar. Without a ``name`` it only closes the ports."""
+class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container or a pod. Without a ``name`` it has no identity, and only gets closed ports."""
 
     container: str
     public: tuple[tuple[int, str], ...] = ()
@@ -79,6 +79,8 @@ class Settings(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Where the catalog lists the sidecar. An empty host stands for the agent's."""
     agent_socket: str = ""
     pod: PodSettings | None = None
+    allow: str | None = None
+    """The label ``lictor.allow``, with qualified names; ``None`` without the label."""
 
     @property
     def needs_envoy(self) -> bool:

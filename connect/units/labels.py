@@ -4,24 +4,37 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lictor.registry.compat import durations
 from lictor.registry.compat.durations import InvalidDuration
-from lictor.sync.annotations import BOOLEANS, MAX_NUMBER, META_KEY, split_tags
-
-from .containers import Port, Unusable
+from lictor.runtime.os_text import FALSE, TRUE
 
 MESH: Final = "lictor.mesh"
 PUBLIC: Final = "lictor.public"
 CLOSED: Final = "lictor.closed"
 BALANCE: Final = "lictor.balance"
+BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
+META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
+MAX_NUMBER: Final = 65535
+"""Of a port, and of a weight."""
 _LABEL: Final = re.compile(
     r"lictor\.(?:([0-9]+)\.)?"
     r"(service|port|tags|meta\..+|check(?:\.(?:interval|timeout|tls-skip-verify))?)"
 )
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _OWN_META: Final = ("external-source", "external-docker-", "external-k8s-", "lictor-")
+
+
+class Unusable(Exception):
+    """A container cannot be registered, for the reason in the message."""
+
+
+class Port(NamedTuple):
+    """A port inside a container."""
+
+    number: int
+    protocol: str = "tcp"
 
 
 class Request:
@@ -98,6 +111,11 @@ def lacks_name(labels: Mapping[str, str]) -> bool:
     return "lictor.service" not in labels and not are_numbered
 
 
+def qualified(name: str, scope: str) -> str:
+    """``NAME--SCOPE``, unless ``name`` has a scope already, or there is no ``scope``."""
+    return f"{name}--{scope}" if name and scope and "--" not in name else name
+
+
 def parse_port(text: str) -> Port:
     """Raises Unusable."""
     match = re.fullmatch(r"([0-9]{1,5})(?:/(tcp|udp|sctp))?", text)
@@ -111,6 +129,12 @@ def boolean(values: Mapping[str, str], key: str) -> bool:
     if (value := BOOLEANS.get(values.get(key, "false"))) is None:
         raise Unusable(f"{key} must be true or false")
     return value
+
+
+def split_tags(text: str) -> list[str]:
+    """The tags between the commas of ``text``. A backslash escapes a comma."""
+    parts = (part.replace("\\,", ",").strip() for part in re.split(r"(?<!\\),", text))
+    return list(filter(None, parts))
 
 
 def _only(ports: Sequence[Port]) -> Port:
