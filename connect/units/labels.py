@@ -14,6 +14,7 @@ MESH: Final = "lictor.mesh"
 PUBLIC: Final = "lictor.public"
 CLOSED: Final = "lictor.closed"
 BALANCE: Final = "lictor.balance"
+ALLOW: Final = "lictor.allow"
 BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
 META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 MAX_NUMBER: Final = 65535

@@ -65,8 +65,8 @@ class RBACFilter:
         )
         """``None`` unless a rule requires a JWT."""
 
-    def admit(self, source: str) -> Admission:
-        """Authorize a connection from ``source``."""
+    def admit(self, source: str, port: int = 0) -> Admission:
+        """Authorize a connection from ``source`` to ``port``; 0 means the declared port."""
         found = self._cache.get(source)
         if found is None:
             found = self._cache[source] = self._decide(source)
