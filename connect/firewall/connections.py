@@ -13,24 +13,27 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from .kernel import NETLINK_NETFILTER
-from .netlink import ACKNOWLEDGED, DUMP, ask, attribute
+from .netlink import ACKNOWLEDGED, DUMP, ask, attribute, attributes, exchange
 
 LISTENING: Final = 1 << 10
 CONNECTING: Final = 1 << 2
 CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8
 """Sets of TCP states. ``CONNECTED`` has the connections that are open in either direction."""
 
-_SOCK_DIAG: Final = 4
+SOCK_DIAG: Final = 4
 _LIST, _DESTROY, _DELETE_TRACKING = 20, 21, 0x102
+_UNCONNECTED: Final = 1 << 7
+_MESSAGE_BYTES, _IPV6_ONLY = 72, 11
 _NESTED: Final = 0x8000
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
-class TcpSocket(NamedTuple):
+class InetSocket(NamedTuple):
     """A socket of this network, with the kernel's ``struct inet_diag_sockid``."""
 
     family: int
     id: bytes
+    is_ipv6_only: bool = False
 
     @property
     def port(self) -> int:
@@ -46,6 +49,11 @@ class TcpSocket(NamedTuple):
         return own.removeprefix(_MAPPED), peer.removeprefix(_MAPPED)
 
     @property
+    def host(self) -> str:
+        """The socket's local address."""
+        return str(ip_address(self.addresses[0]))
+
+    @property
     def peer(self) -> tuple[str, int]:
         """The peer's host and port, before any redirection."""
         return str(ip_address(self.addresses[1])), int.from_bytes(self.id[2:4])
@@ -57,19 +65,38 @@ class TcpSocket(NamedTuple):
         return own == peer or ip_address(peer).is_loopback
 
 
-def tcp_sockets(states: int) -> list[TcpSocket]:
-    """The TCP sockets of this network namespace that are in one of ``states``."""
+def diagnostics_socket() -> socket.socket:
+    """A socket that lists those of this thread's network namespace. It needs no privilege."""
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG)
+
+
+def tcp_sockets(link: socket.socket, states: int) -> list[InetSocket]:
+    """The TCP sockets in one of ``states``, by a :func:`diagnostics_socket`."""
+    return _sockets(link, socket.IPPROTO_TCP, states)
+
+
+def waiting_udp_sockets(link: socket.socket) -> list[InetSocket]:
+    """The UDP sockets that have no peer, by a :func:`diagnostics_socket`."""
+    return _sockets(link, socket.IPPROTO_UDP, _UNCONNECTED)
+
+
+def _sockets(link: socket.socket, protocol: int, states: int) -> list[InetSocket]:
     return [
-        TcpSocket(family, message[4:52])
+        InetSocket(family, message[4:52], _is_ipv6_only(message))
         for family in (socket.AF_INET, socket.AF_INET6)
-        for message in ask(_SOCK_DIAG, _LIST, DUMP, _selection(family, states, bytes(48)))
+        for message in exchange(link, _LIST, DUMP, _selection(family, protocol, states, bytes(48)))
     ]
 
 
-def reset(one: TcpSocket) -> bool:
+def _is_ipv6_only(message: bytes) -> bool:
+    return attributes(message[_MESSAGE_BYTES:]).get(_IPV6_ONLY) == b"\x01"
+
+
+def reset(one: InetSocket) -> bool:
     """Reset a connection at both ends. Return False if the kernel cannot destroy sockets."""
     try:
-        ask(_SOCK_DIAG, _DESTROY, ACKNOWLEDGED, _selection(one.family, CONNECTED, one.id))
+        selection = _selection(one.family, socket.IPPROTO_TCP, CONNECTED, one.id)
+        ask(SOCK_DIAG, _DESTROY, ACKNOWLEDGED, selection)
     except OSError as error:
         if error.errno == errno.EOPNOTSUPP:
             return False
@@ -78,7 +105,7 @@ def reset(one: TcpSocket) -> bool:
     return True
 
 
-def forget(one: TcpSocket) -> None:
+def forget(one: InetSocket) -> None:
     """Delete a connection's tracking entry, so that NAT sees its next packet as the first."""
     own, peer = one.addresses
     family, kind = (socket.AF_INET, 1) if len(own) == 4 else (socket.AF_INET6, 3)
@@ -90,5 +117,5 @@ def forget(one: TcpSocket) -> None:
         ask(NETLINK_NETFILTER, _DELETE_TRACKING, ACKNOWLEDGED, bytes([family, 0, 0, 0]) + flow)
 
 
-def _selection(family: int, states: int, id_: bytes) -> bytes:
-    return struct.pack("=BBxxI", family, socket.IPPROTO_TCP, states) + id_
+def _selection(family: int, protocol: int, states: int, id_: bytes) -> bytes:
+    return struct.pack("=BBxxI", family, protocol, states) + id_

@@ -30,10 +30,11 @@ def attribute(kind: int, value: bytes) -> bytes:
 def ask(protocol: int, kind: int, flags: int, body: bytes) -> list[bytes]:
     """Send one netlink request to the kernel, and return the messages of the answer."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
-        return _exchange(link, kind, flags, body)
+        return exchange(link, kind, flags, body)
 
 
-def _exchange(link: socket.socket, kind: int, flags: int, body: bytes) -> list[bytes]:
+def exchange(link: socket.socket, kind: int, flags: int, body: bytes) -> list[bytes]:
+    """As :func:`ask`, over ``link``, which may belong to another network namespace."""
     messages: list[bytes] = []
     link.send(_HEADER.pack(_HEADER.size + len(body), kind, flags) + body)
     while True:
@@ -54,6 +55,11 @@ def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[in
         length, kind, *_ = header.unpack_from(data)
         yield kind, data[header.size : length]
         data = data[length + -length % 4 :]
+
+
+def attributes(data: bytes) -> dict[int, bytes]:
+    """The values of the netlink attributes in ``data``, by their kinds."""
+    return dict(_messages(data, struct.Struct("=HH")))
 
 
 def route_locally(address: str) -> None:
@@ -95,7 +101,7 @@ def packet_log(group: int) -> socket.socket:
     link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     try:
         bind = struct.pack("!BBH", 0, 0, group) + attribute(1, b"\x01")
-        _exchange(link, _CONFIGURE_LOG, ACKNOWLEDGED, bind)
+        exchange(link, _CONFIGURE_LOG, ACKNOWLEDGED, bind)
     except OSError:
         link.close()
         raise
@@ -105,7 +111,7 @@ def packet_log(group: int) -> socket.socket:
 def logged_ports(data: bytes) -> Iterator[int]:
     """Yield the destination port of each packet in ``data`` from a :func:`packet_log` socket."""
     for _, message in _messages(data):
-        packet = dict(_messages(message[4:], struct.Struct("=HH"))).get(_PAYLOAD)
+        packet = attributes(message[4:]).get(_PAYLOAD)
         if packet:
             start = 4 * (packet[0] & 15) if packet[0] >> 4 == 4 else 40
             yield int.from_bytes(packet[start + 2 : start + 4])

@@ -15,6 +15,12 @@ FIXED_SOURCES: Final = ("192.0.0.8", "100::8")
 
 Source: RFC 7600 and RFC 6666.
 """
+MESH_DSCP: Final = 0x17
+PROBE_DSCP: Final = 0x1B
+"""Mark the first packet of a proxy's call to a neighbor, and of its probe of the network.
+
+Source: RFC 2474, values for local use.
+"""
 
 
 def stand_in_prefixes(addresses: Iterable[str]) -> dict[str, str]:

@@ -7,11 +7,12 @@ Invariants
     X3  Neither body is read while its earlier bytes are still buffered.
     X4  A retry sends every byte of the body that an earlier attempt sent.
     X5  A reply is marked as ``UNREACHED`` only if no attempt had a connection.
+    X6  No byte goes to a local callee's program before the callee has allowed the request.
 """
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from lictor.connect.proxycfg.snapshot import Address
 
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
 from .headers import HeaderEdits, returned, safe_trailers
-from .interfaces import Counters, Refused, Route, Served
+from .interfaces import NO_TIMEOUT, Callee, Counters, Refused, Route, Served
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
@@ -43,6 +44,8 @@ SMALL_WRITE: Final = 16 * 1024
 """Bytes. The kernel soon acknowledges a larger part of a response by itself."""
 MAX_INTERIM: Final = 8
 """Maximum 1xx responses before the final one."""
+HOLD_INTERVAL: Final = 0.05
+"""Seconds between attempts while a local callee waits for a new policy."""
 
 NO_UPSTREAM: Final = "no healthy upstream"
 OVERFLOW: Final = "upstream connect error or disconnect/reset before headers: overflow"
@@ -120,6 +123,13 @@ class Exchange:
         self._latency: float | None = None
         self._sent_all = head.framing.empty
         self.tunnelling = False
+        self._callee: Callee | None = None
+        """Set while the attempt takes one hop."""
+        self._onward = route
+        """The route that the attempt's connection is for: a local callee's, or else ``route``."""
+        self._callee_timer: Timer | None = None
+        self._held_until: float | None = None
+        self._idle_limit = route.timeouts.idle
 
     @property
     def owner(self) -> object:
@@ -184,26 +194,33 @@ class Exchange:
 
     def _send_end(self) -> None:
         if self._head.framing.chunked and self._link is not None:
-            self._link.channel.write(last_chunk(self._trailers))
+            self._link.channel.write(
+                last_chunk(safe_trailers(self._trailers, self._onward.guarded))
+            )
         self._await_answer()
+        limit = self._onward.timeouts.response
+        if self._callee is not None and limit < NO_TIMEOUT and self._answer is None:
+            self._callee_timer = self._io.at(self._io.now + limit, partial(self._on_timeout, limit))
 
     def caller_drained(self) -> None:
         """The downstream's write buffer is empty."""
         if self._link is not None and not self._link.channel.closed:
             self._link.channel.resume()
 
-    def abandon(self) -> None:
-        """Cancel: the downstream disconnected or sent invalid data."""
+    def abandon(self, status: int = 0, outcome: str = "reset", reason: str = "") -> None:
+        """Cancel: the downstream disconnected or sent invalid data. A local callee counts that."""
         self._stop_timers()
         if self._checkout is not None:
             self._route.pool.cancel(self._checkout)
             self._checkout = None
         self._release_connection()
+        self._leave_callee(self._served.status or status, outcome, reason)
 
     def hang_up(self) -> None:
         """The downstream closed a tunnel cleanly."""
         self._stop_timers()
         self._release_connection(cut_off=False)
+        self._leave_callee(self._served.status)
 
     # -- a connection ------------------------------------------------------------------------------
 
@@ -215,12 +232,15 @@ class Exchange:
             self._tried,
             self._route.hashed,
             allows_ejected=self._failure is Failure.NOT_CONNECTED,
+            way_to=self._route.callee_of and self._choose_callee,
         )
         self._route.pool.acquire(self._checkout)
 
     def _on_acquired(self, link: PooledConnection, choice: Choice[Key]) -> None:
         self._checkout = None
-        self._link = link
+        self._link, self._onward = link, self._route
+        if self._callee is not None and not self._enter(self._callee, link):  # X6
+            return
         self._served.is_sent = True
         self._note_endpoint(link.key)
         self._tried |= {choice.key}
@@ -234,7 +254,7 @@ class Exchange:
             return  # it has just failed, and broken() was called
         self._sent_at = self._io.now
         self._served.connect_seconds = self._io.now - self._served.began
-        link.channel.write(request_bytes(self._route.head))
+        link.channel.write(request_bytes(self._onward.head))
         if self._served.received_bytes:  # X4
             assert self._route.body is not None
             sent = bytes(self._route.body.content)
@@ -246,6 +266,11 @@ class Exchange:
 
     def _on_unavailable(self, unavailable: Unavailable) -> None:
         self._checkout = None
+        if self._callee is not None:
+            if isinstance(refused := self._callee.decided, Refused) and unavailable.key:
+                self._on_callee_refusal(self._callee, unavailable.key, refused)
+                return
+            self._leave_callee(503, unavailable.outcome, unavailable.reason)
         if unavailable.key is not None:
             self._note_endpoint(unavailable.key)
             self._tried |= {unavailable.key}
@@ -306,6 +331,62 @@ class Exchange:
             self._try()
         return True
 
+    # -- a local callee ----------------------------------------------------------------------------
+
+    def _choose_callee(self, key: Key) -> Callee | None:
+        assert self._route.callee_of is not None
+        if self._callee is not None:  # the request has waited for a free connection
+            self._callee.withdraw()
+        callee = self._callee = self._route.callee_of(key)
+        if callee is not None:
+            callee.begin(self._route.head, self._served.client)
+        return callee
+
+    def _enter(self, callee: Callee, link: PooledConnection) -> bool:
+        """Have ``callee`` decide; return whether the request may be sent over ``link``."""
+        decided = callee.enter(link.channel)
+        if isinstance(decided, Refused):
+            self._release_connection(reusable=True, cut_off=False)
+            self._on_callee_refusal(callee, link.key, decided)
+            return False
+        self._onward = decided
+        if (limit := decided.timeouts.idle) is not None:
+            if self._idle is not None:
+                self._idle.cancel()
+            self._idle_limit, self._active_at = min(limit, self._idle_limit or limit), self._io.now
+            self._check_idle()
+        return True
+
+    def _on_callee_refusal(self, callee: Callee, key: Key, refused: Refused) -> None:
+        """Treat ``refused`` as the response that another host's proxy would have sent."""
+        now, policy = self._io.now, self._route.retry
+        self._held_until = refused.hold_until and (self._held_until or refused.hold_until)
+        if self._held_until and now < self._held_until:
+            callee.withdraw()
+            self._callee = None
+            self._served.attempts -= 1
+            self._waiting = self._io.at(now + HOLD_INTERVAL, self._try)
+            return
+        self._leave_callee(refused.status, refused.outcome, refused.reason)
+        self._served.is_sent = True
+        self._note_endpoint(key)
+        self._tried |= {key}
+        is_covered = policy is not None and policy.covers(refused.status, refused.headers)
+        if not (is_covered and self._retry(Failure.RESPONSE)):
+            self._refuse(replace(refused, outcome="ok", reason=self._route.reason))
+
+    def _leave_callee(self, status: int, outcome: str = "ok", reason: str = "") -> None:
+        """End the attempt at a local callee, after its connection was released."""
+        if (callee := self._callee) is not None:
+            self._callee = None
+            self._stop_callee_timer()
+            callee.end(self._served, status, outcome, reason)
+
+    def _stop_callee_timer(self) -> None:
+        if self._callee_timer is not None:
+            self._callee_timer.cancel()
+            self._callee_timer = None
+
     # -- the response ------------------------------------------------------------------------------
 
     def received(self, content: bytes) -> None:
@@ -320,7 +401,7 @@ class Exchange:
                 self._read_body()
         except Malformed as error:
             self._fail(502, "malformed", f"invalid response: {error.reason}")
-        if self._link is not None and not self._route.is_to_proxy and len(content) < SMALL_WRITE:
+        if self._link is not None and not self._onward.is_to_proxy and len(content) < SMALL_WRITE:
             # A server with Nagle's algorithm holds the rest back until this is acknowledged. Its
             # callers may never keep a connection, and then do not meet that delay without us.
             self._io.acknowledge(self._link.channel.stream.socket)
@@ -361,12 +442,13 @@ class Exchange:
         else:
             self._route.pool.succeed(self._link.key)
         policy = self._route.retry
-        is_marked = head.status >= 400 and self._route.is_to_proxy and UNREACHED in head.headers
+        is_marked = head.status >= 400 and self._onward.is_to_proxy and UNREACHED in head.headers
         if policy is not None and policy.covers(head.status, head.headers):
             whole = head.persistent and self._sent_all and head.framing.length == len(self._buffer)
             failure = Failure.UNREACHED_RESPONSE if is_marked else Failure.RESPONSE
             if self._retry(failure):  # it backs off, so the connection is still this one
                 self._release_connection(reusable=whole, cut_off=not whole)
+                self._leave_callee(head.status)
                 return False
         if is_marked and self._on_unreached(self._link.key, head.status):
             return False
@@ -398,6 +480,7 @@ class Exchange:
     def _begin_answer(self, head: ResponseHead) -> None:
         if not self._route.timeouts.spans_body or head.status == 101:
             self._stop_timer()
+        self._stop_callee_timer()
         self._answer = head
         self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
@@ -442,7 +525,7 @@ class Exchange:
         Envoy gives those no notice, and cuts off a request that is on one when its drain ends.
         An error or an early response may end only its own connection.
         """
-        return self._route.is_to_proxy and self._sent_all and last.status < 400
+        return self._onward.is_to_proxy and self._sent_all and last.status < 400
 
     def _finish(self, *, reusable: bool) -> None:
         assert self._answer is not None
@@ -450,6 +533,7 @@ class Exchange:
             self._caller.write(LAST_CHUNK)
         self._stop_timers()
         self._release_connection(reusable=reusable, cut_off=False)
+        self._leave_callee(self._answer.status)
         self._caller.over(whole=True)
 
     # -- failures ----------------------------------------------------------------------------------
@@ -460,7 +544,7 @@ class Exchange:
             self._timer = self._io.at(self._io.now + timeouts.response, self._on_timeout)
 
     def _check_idle(self) -> None:
-        limit = self._route.timeouts.idle
+        limit = self._idle_limit
         assert limit is not None
         if self._io.now < self._active_at + limit:
             self._idle = self._io.at(self._active_at + limit, self._check_idle)
@@ -468,13 +552,12 @@ class Exchange:
             status = 504 if self._sent_all else 408
             self._fail(status, "timeout", f"idle for {limit:g} seconds", IDLE)
 
-    def _on_timeout(self) -> None:
-        self._timer = None
+    def _on_timeout(self, limit: float = 0.0) -> None:
         link = self._link
         if link is not None:
             self._route.pool.fail(link.key, "response timeout")
         what = "no response" if self._answer is None else "no end of the response"
-        why = f"{what} within {self._route.timeouts.response:g} seconds"
+        why = f"{what} within {limit or self._route.timeouts.response:g} seconds"
         self._fail(504, "timeout", why, TIMED_OUT)
 
     def _lost(self, why: str) -> None:
@@ -486,6 +569,7 @@ class Exchange:
         self._route.pool.fail(link.key, why)
         if self._answer is None:
             self._release_connection()
+            self._leave_callee(503, "reset", why)
             if not self._retry(Failure.RESET):
                 self._refuse(Refused(503, UNREACHABLE, "reset", why))
             return
@@ -493,12 +577,12 @@ class Exchange:
 
     def _fail(self, status: int, outcome: str, reason: str, body: str = UNREACHABLE) -> None:
         """Fail the request: X1."""
-        self.abandon()
+        self._served.is_aborted = self._answer is not None
+        self.abandon(status, outcome, reason)
         if self._answer is None:
             self._refuse(Refused(status, body, outcome, reason))
             return
         self._served.outcome, self._served.reason = outcome, reason
-        self._served.is_aborted = True
         self._caller.over(whole=False)
 
     def _refuse(self, refused: Refused) -> None:

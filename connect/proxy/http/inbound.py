@@ -24,7 +24,7 @@ from lictor.connect.proxy.policy.retries import RATE_LIMITED, RetryBudget
 from lictor.connect.proxy.stats import DENIALS, RETRIES
 from lictor.connect.proxy.tcp.application_probe import ApplicationProbe
 from lictor.connect.proxy.tcp.dialer import Failed, PlainDialer
-from lictor.connect.proxy.tcp.streams import SecureStream, Stream
+from lictor.connect.proxy.tcp.streams import Stream
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxycfg.snapshot import HTTP, Address, Public
 
@@ -126,17 +126,17 @@ class InboundRequests:
         self,
         state: WorkerState,
         application: Application,
-        stream: SecureStream,
+        pool: Pool,
         identity: ServiceIdentity,
+        certificate: bytes,
     ) -> None:
+        """``identity`` and the DER ``certificate`` are the caller's."""
         self._state = state
         self.tracer = state.tracer
         self._application = application
-        source = state.source_for(stream.socket, state.public.app) if state.public else ""
-        self._pool = application.pool_from(source)
+        self._pool = pool
         self._source = identity.service
         self._uri = identity.uri
-        certificate = stream.tls.getpeercert(binary_form=True) or b""
         self._digest = hashlib.sha256(certificate).hexdigest()
         self._request: Request | None = None
         """The last one that was authorized."""

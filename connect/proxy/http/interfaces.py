@@ -15,9 +15,10 @@ from lictor.connect.proxy.route_counts import Backend
 from lictor.connect.proxy.tracing import SpanContext, Tracer
 
 from .bodies import BufferedBody
+from .channel import Channel
 from .headers import HeaderEdits
 from .parser import Headers, RequestHead
-from .pool import Key, Pool
+from .pool import Key, Pool, PrivateWay
 
 REQUEST_TIMEOUT: Final = 15.0
 """Seconds from the end of a request to the start of its response. Source: Envoy's route timeout."""
@@ -85,6 +86,8 @@ class Route(msgspec.Struct, frozen=True):
     """Whether the endpoints are proxies, which are believed if they say so."""
     backend_of: Callable[[Key], Backend] | None = None
     """If outbound, gives the target that an endpoint belongs to."""
+    callee_of: Callable[[Key], Callee | None] | None = None
+    """Gives the inbound side of an endpoint that the request reaches in one hop."""
 
 
 @dataclass(slots=True)
@@ -123,6 +126,32 @@ class Served:
     """When the head of the upstream's response arrived."""
     left_at: float | None = None
     """When the downstream closed, or sent EOF, before the end of the response."""
+
+    def take_response(self, other: Served) -> None:
+        """Copy the sizes and the response from ``other``, the same request at its caller."""
+        self.received_bytes, self.sent_bytes = other.received_bytes, other.sent_bytes
+        self.response_headers, self.grpc_status = other.response_headers, other.grpc_status
+        self.is_sent, self.is_aborted = other.is_sent, other.is_aborted
+        self.responded_at, self.left_at = other.responded_at, other.left_at
+
+
+class Callee(PrivateWay, Protocol):
+    """The inbound side of an endpoint in the same process, for one request at a time."""
+
+    decided: Route | Refused | None
+    """The callee's decision on the request, once it has made one."""
+
+    def begin(self, head: RequestHead, client: str) -> None:
+        """Take the next request, which came from the address ``client``."""
+
+    def enter(self, channel: Channel) -> Route | Refused:
+        """Decide on the request that is about to be sent over ``channel``."""
+
+    def end(self, result: Served, status: int, outcome: str, reason: str) -> None:
+        """Count the request, whose caller has ``result``."""
+
+    def withdraw(self) -> None:
+        """Forget the request without counting it."""
 
 
 class Counters(Protocol):

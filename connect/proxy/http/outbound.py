@@ -31,6 +31,7 @@ from .bodies import MAX_BUFFERED_BY_DEFAULT, BufferedBody, BufferSpace
 from .exchange import OVERFLOW
 from .headers import HeaderEdits, forwarded
 from .interfaces import REQUEST_TIMEOUT, Refused, Route, Served, Timeouts
+from .local_requests import LocalCallees
 from .mirror import MAX_MIRRORS, Mirror, shadowed
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
@@ -103,8 +104,10 @@ class Upstreams:
         endpoints, pool = way
         self._mirrors += 1
         body.hold()
+        callees = LocalCallees(self.state)
 
         def done(outcome: str) -> None:
+            callees.close()
             self._mirrors -= 1
             body.release()
             endpoints.limits.requests.give()
@@ -113,7 +116,8 @@ class Upstreams:
         seconds = min(action.timeouts.response, REQUEST_TIMEOUT)
         timeouts = Timeouts(seconds, spans_retries=True, spans_body=True)
         # an empty budget: copies are not retried
-        route = Route(pool, RetryBudget(share=0, min_retries=0), shadowed(head), timeouts=timeouts)
+        budget, callee_of = RetryBudget(share=0, min_retries=0), partial(callees.of, endpoints)
+        route = Route(pool, budget, shadowed(head), timeouts=timeouts, callee_of=callee_of)
         Mirror(self.state.io, route, body, done).start()
 
     def _pool_for(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
@@ -191,6 +195,7 @@ class OutboundRequests:
         self._backend = NO_BACKEND
         """Where that route leads, until an attempt has an endpoint."""
         self._app = app
+        self._callees = LocalCallees(state) if state.network_paths else None
         self._session: Session | None = Session(state.io, PlainStream(app), self, self._over)
         """``None`` once it has ended, since it refers back to this."""
 
@@ -276,6 +281,7 @@ class OutboundRequests:
             action.response_headers,
             is_to_proxy=True,
             backend_of=endpoints.backend_of,
+            callee_of=self._callees and partial(self._callees.of, endpoints),
         )
         if action.response_headers is not None and action.response_headers.has_variables:
             route = replace(route, facts=self._facts(out))
@@ -351,6 +357,8 @@ class OutboundRequests:
     def _over(self, why: str) -> None:
         session, self._session = self._session, None
         assert session is not None
+        if self._callees is not None:
+            self._callees.close()
         outcome = "reset" if why and self._outcome == OK else self._outcome
         if session.first_bytes or (session.first_bytes == b"" and why != IDLE):
             self._account.note_no_request(session.first_bytes, self._state.tally, OBSERVED)

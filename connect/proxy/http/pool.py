@@ -70,11 +70,23 @@ class Dial(Protocol):
         """An unstarted attempt to connect to ``key``."""
 
 
+class PrivateWay(Protocol):
+    """How one caller connects to an endpoint, apart from the pool's shared connections."""
+
+    idle: dict[Key, list[PooledConnection]]
+    """The caller's own idle connections, which it must close."""
+
+    def attempt(self, key: Key, ready: Callable[[Stream], None], failed: Failed, /) -> Attempt:
+        """An unstarted attempt to connect to ``key``."""
+
+
 class PooledConnection:
     """A pooled connection, lent to one request at a time."""
 
-    def __init__(self, key: Key, generation: int) -> None:
+    def __init__(self, key: Key, generation: int, home: dict[Key, list[PooledConnection]]) -> None:
         self.key = key
+        self.home = home
+        """Where it waits while it is idle."""
         self.generation = generation
         self.requests = 0
         """How many requests it has been lent to."""
@@ -98,6 +110,8 @@ class Checkout:
     """The request's hash, for a hashing policy."""
     allows_ejected: bool = False
     """Whether an ejected endpoint is better than one of ``avoid``: it may have restarted."""
+    way_to: Callable[[Key], PrivateWay | None] | None = None
+    """Called with each endpoint that is chosen."""
     attempt: Attempt | None = None
     key: Key | None = None
     """The endpoint of the attempt."""
@@ -179,8 +193,11 @@ class Pool:
         """Return ``link`` after its request; ``latency`` is as in :meth:`LoadBalancer.end`."""
         self.balancer.end(link.key, now=self.io.now, latency=latency)
         known = link.key in self.balancer.loads and link.generation == self.generation
-        idle = self._idle.setdefault(link.key, [])
-        ours = not self.limits.connections.is_owed  # P4
+        idle, is_shared = link.home.setdefault(link.key, []), link.home is self._idle
+        # P4; and no other request could take the slot of a private connection
+        ours = not (
+            self.limits.connections.is_owed if is_shared else self.limits.connections.maximum
+        )
         if not (reusable and known and ours) or link.channel.closed or len(idle) >= MAX_IDLE:
             self.drop(link)
             return
@@ -188,9 +205,10 @@ class Pool:
         idle.append(link)
         link.channel.handler = _Idle(self, link)
         link.channel.resume()
-        self._sweep_later()
-        self._schedule_rebalance()
-        self._serve_next()
+        if is_shared:
+            self._sweep_later()
+            self._schedule_rebalance()
+            self._serve_next()
 
     def drop(self, link: PooledConnection) -> None:
         """Close ``link``."""
@@ -234,7 +252,9 @@ class Pool:
         if choice is None:
             self._refuse(checkout, Unavailable("no_endpoint", "no healthy endpoint"))
             return
-        if idle := self._idle.get(choice.key):
+        way = checkout.way_to(choice.key) if checkout.way_to else None
+        home, dial = (self._idle, self.dial) if way is None else (way.idle, way.attempt)
+        if idle := home.get(choice.key):
             link = idle.pop()
             self._hand_over(checkout, link, choice)
             return
@@ -256,9 +276,9 @@ class Pool:
         checkout.key = choice.key
         late = partial(self._time_out, checkout, choice.key)
         checkout.timer = self.io.at(now + self.connect_timeout, late)
-        checkout.attempt = self.dial(
+        checkout.attempt = dial(
             choice.key,
-            partial(self._connected, checkout, choice),
+            partial(self._connected, checkout, choice, home),
             lambda why, ours: self._unreachable(
                 checkout, choice.key, "overflow" if ours else "unreachable", why
             ),
@@ -274,18 +294,24 @@ class Pool:
         return False
 
     def _forget(self, link: PooledConnection) -> None:
-        links = self._idle.get(link.key, [])
+        links = link.home.get(link.key, [])
         if link in links:
             links.remove(link)
         if not links:
-            self._idle.pop(link.key, None)
+            link.home.pop(link.key, None)
         if not link.channel.ending:
             link.channel.close()
 
-    def _connected(self, checkout: Checkout, choice: Choice[Key], stream: Stream) -> None:
+    def _connected(
+        self,
+        checkout: Checkout,
+        choice: Choice[Key],
+        home: dict[Key, list[PooledConnection]],
+        stream: Stream,
+    ) -> None:
         checkout.attempt = None
         self._settle(checkout)
-        link = PooledConnection(choice.key, self.generation)
+        link = PooledConnection(choice.key, self.generation, home)
         link.channel = Channel(self.io, stream, _Idle(self, link))
         link.requests = 1
         if max_age := self.max_age(link.key):
@@ -295,12 +321,12 @@ class Pool:
     def _retire(self, link: PooledConnection) -> None:
         """Close ``link`` now if it is idle, and else when it is returned."""
         link.generation = -1
-        if link in self._idle.get(link.key, ()):
+        if link in link.home.get(link.key, ()):
             self.drop(link)
 
     def _hand_over(self, checkout: Checkout, link: PooledConnection, choice: Choice[Key]) -> None:
-        if not self._idle[link.key]:
-            del self._idle[link.key]
+        if not link.home[link.key]:
+            del link.home[link.key]
         self._settle(checkout)
         self.balancer.begin(link.key)
         link.requests += 1

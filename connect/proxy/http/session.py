@@ -20,7 +20,7 @@ from lictor.connect.intentions.paths import BadTarget, Target, read
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxy.tcp.streams import TRUNCATED, Stream
-from lictor.connect.proxy.tracing import SAMPLED
+from lictor.connect.proxy.tracing import SAMPLED, Tracer
 from lictor.connect.traffic.first_bytes import MAX_FIRST_BYTES
 
 from .bodies import Body, Counted, reader
@@ -62,6 +62,20 @@ CLOSING: Final = ResponseHead(
     408, PHRASES[408], (("Content-Length", "0"), ("Connection", "close"), UNREACHED)
 )
 """Ends an idle connection. A proxy whose request crosses it sends that again."""
+
+
+def traced(
+    tracer: Tracer, head: RequestHead, decided: Route | Refused, served: Served
+) -> Route | Refused:
+    """Begin the request's span, and make it the parent of the request that is forwarded."""
+    span = tracer.begin(head.headers)
+    served.span = span if span.flags & SAMPLED else None
+    if isinstance(decided, Refused):
+        return decided
+    headers = span.injected(decided.head.headers)
+    if len(headers) > MAX_HEADERS:  # the next proxy would refuse the request
+        return decided
+    return replace(decided, head=replace(decided.head, headers=headers))
 
 
 class Session:
@@ -357,7 +371,7 @@ class Session:
         if isinstance(decided, Route):
             decided = self._side.admit() or decided
         if self._side.tracer.percent is not None:
-            decided = self._traced(head, decided)
+            decided = traced(self._side.tracer, head, decided, self._served)
         deadline, self._held_until = self._held_until, None
         if isinstance(decided, Refused):
             until = decided.hold_until and (deadline or decided.hold_until)
@@ -370,18 +384,6 @@ class Session:
         self._served.reason = decided.reason
         self._exchange = Exchange(self._io, self, self._side, head, decided, self._served)
         self._exchange.start()
-
-    def _traced(self, head: RequestHead, decided: Route | Refused) -> Route | Refused:
-        """Begin the request's span, and make it the parent of the request that is forwarded."""
-        assert self._served is not None
-        span = self._side.tracer.begin(head.headers)
-        self._served.span = span if span.flags & SAMPLED else None
-        if isinstance(decided, Refused):
-            return decided
-        headers = span.injected(decided.head.headers)
-        if len(headers) > MAX_HEADERS:  # the next proxy would refuse the request
-            return decided
-        return replace(decided, head=replace(decided.head, headers=headers))
 
     def _hold(self, until: float) -> None:
         self._stop_timer()

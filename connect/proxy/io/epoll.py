@@ -50,7 +50,9 @@ def look_up(host: str) -> str:
     return str(found[0][4][0])
 
 
-class _Timer:
+class EpollTimer:
+    """A scheduled callback."""
+
     __slots__ = ("_owner", "action")
 
     def __init__(self, owner: EpollIO, action: Callable[[], None] | None) -> None:
@@ -58,6 +60,7 @@ class _Timer:
         self.action = action
 
     def cancel(self) -> None:
+        """Cancel the callback."""
         if self.action is not None:
             self.action = None
             self._owner.cancelled += 1
@@ -77,7 +80,7 @@ class EpollIO:
         self._watched: dict[int, Socket | Listening] = {}
         self._left: set[int] = set()
         """Descriptors unregistered since the last poll; their numbers may have been reused."""
-        self._timers: list[tuple[float, int, _Timer]] = []
+        self._timers: list[tuple[float, int, EpollTimer]] = []
         self._last: list[Callable[[], None]] = []
         self._made = 0
         self.cancelled = 0
@@ -85,6 +88,7 @@ class EpollIO:
         self.caught: Callable[[Callable[..., object], Exception], None] = _raise
         """Gets a callback and the exception that it raised; raising here ends the loop."""
         self._names = HostResolver(look_up)
+        self._new_socket: sockets.NewSocket = socket.socket
         self.now = time.monotonic()  # noqa: TID251 - a worker's only clock
         self.rng = Random(int.from_bytes(os.urandom(32), "big"))  # noqa: S311 - not for keys
         self._unchecked: list[Socket | Listening] = []
@@ -147,13 +151,13 @@ class EpollIO:
         """Call ``action`` at the end of this loop iteration."""
         self._last.append(action)
 
-    def at(self, when: float, action: Callable[[], None]) -> _Timer:
+    def at(self, when: float, action: Callable[[], None]) -> EpollTimer:
         """Call ``action`` at time ``when``."""
         if self.cancelled > MAX_CANCELLED and self.cancelled > len(self._timers) // 2:
             self._timers = [entry for entry in self._timers if entry[2].action is not None]
             heapify(self._timers)
             self.cancelled = 0
-        timer = _Timer(self, action)
+        timer = EpollTimer(self, action)
         self._made += 1
         heappush(self._timers, (when, self._made, timer))
         return timer
@@ -226,14 +230,14 @@ class EpollIO:
 
     def listen(self, address: Address, *, shared: bool) -> Listening:
         """Listen at ``address``; if ``shared``, together with other workers."""
-        return sockets.listen(address, shared=shared)
+        return sockets.listen(address, shared=shared, new_socket=self._new_socket, ipv6=self.ipv6)
 
     def check_free(self, address: Address) -> None:
         """Check that nothing listens at ``address``."""
         with sockets.bound(address, shared=False) as one:
             one.close()
 
-    def bound(self, listening: Listening) -> Address:
+    def bound(self, listening: Socket | Listening) -> Address:
         """The bound address."""
         return sockets.address_of(cast("socket.socket", listening).getsockname())
 
@@ -252,9 +256,8 @@ class EpollIO:
             return sockets.connect(address.path)
         if not 0 <= address.port <= MAX_PORT:  # a registration may have any number
             raise OSError(errno.EADDRNOTAVAIL, f"invalid port {address.port}")
-        return sockets.connect(
-            (self._names.address_of(address.host, self.now), address.port), source or address.source
-        )
+        target = self._names.address_of(address.host, self.now), address.port
+        return sockets.connect(target, source or address.source, new_socket=self._new_socket)
 
     def peer(self, one: Socket) -> Address:
         """The peer's address; its host is empty for a Unix socket, or if the peer is gone."""

@@ -141,7 +141,7 @@ class WorkerIO(Private, Protocol):
     def check_free(self, address: Address) -> None:
         """Raise OSError if anything listens at ``address``, even with ``SO_REUSEPORT``."""
 
-    def bound(self, listening: Listening) -> Address:
+    def bound(self, listening: Socket | Listening) -> Address:
         """The bound address, with the actual port."""
 
     def accept(self, listening: Listening) -> Socket | None:

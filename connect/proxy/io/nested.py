@@ -117,6 +117,14 @@ class Scheduler:
         self._due = inf
         """No timer expires earlier."""
         self._virtual_time = 0.0
+        self.now = time.monotonic()  # noqa: TID251 - likewise
+        """The clock of loops that share one."""
+        self.running: NestedIO | None = None
+
+    def wake(self, loop: NestedIO, when: float) -> None:
+        """Run ``loop`` at the time ``when``, because another loop has given it work."""
+        loop.due = min(loop.due, when)
+        self._due = min(self._due, when)
 
     def add(self, loop: NestedIO, connections: Callable[[], int]) -> None:
         """Run ``loop``, which has ``connections()`` connections."""
@@ -161,12 +169,14 @@ class Scheduler:
 
     def _run(self, loop: NestedIO) -> None:
         loop.virtual_time = max(loop.virtual_time, self._virtual_time)  # idling earns no credit
-        before = loop.descriptors
+        before, self.running = loop.descriptors, loop
         loop.files = self._files - self._descriptors - 3 * len(self._loops)  # N2
         try:
             loop.run_turn(self._connections[loop])
         except Exception as error:  # noqa: BLE001 - it ends only this service
             self._on_error(loop, error)
             return
+        finally:
+            self.running = None
         self._descriptors += loop.descriptors - before
         self._due = min(self._due, loop.due)

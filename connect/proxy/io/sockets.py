@@ -7,11 +7,11 @@ import os
 import socket
 import stat
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import Final, override
+from typing import Final, TypeAlias, override
 
 from lictor.connect import keepalive
 from lictor.connect.proxycfg.snapshot import Address
@@ -31,6 +31,9 @@ IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Leaves the choice of the port to ``connect``, which can share one. Source: Linux, ``in.h``."""
 SO_ORIGINAL_DST: Final = 80
 """Source: Linux, ``netfilter_ipv4.h``; IPv6 has the same number."""
+
+NewSocket: TypeAlias = Callable[[socket.AddressFamily], socket.socket]
+"""Makes a TCP socket, in the network that it stands for."""
 
 
 class _UnixListener(socket.socket):
@@ -58,12 +61,16 @@ def has_ipv6() -> bool:
     return True
 
 
-def listen(address: Address, *, shared: bool) -> socket.socket:
+def listen(
+    address: Address, *, shared: bool, new_socket: NewSocket = socket.socket, ipv6: bool = False
+) -> socket.socket:
     """Listen at ``address``; if ``shared``, with ``SO_REUSEPORT``. Raises OSError."""
     if address.path:
         return _listen_unix(address)
-    with bound(address, shared=shared) as one:
-        _tune(one, address.host)  # accepted sockets inherit the options
+    if address.dual_stack and ipv6:
+        address = Address(host="::", port=address.port)
+    with bound(address, shared=shared, new_socket=new_socket) as one:
+        tune(one, address.host)  # accepted sockets inherit the options
         one.listen(BACKLOG)
     return one
 
@@ -78,10 +85,12 @@ def adopt(borrowed: socket.socket, address: Address) -> socket.socket:
 
 
 @contextmanager
-def bound(address: Address, *, shared: bool) -> Iterator[socket.socket]:
+def bound(
+    address: Address, *, shared: bool, new_socket: NewSocket = socket.socket
+) -> Iterator[socket.socket]:
     """A TCP socket bound to ``address``, closed if the block fails."""
     host = "::" if address.dual_stack and has_ipv6() else address.host
-    with _closed_on_error(socket.socket(_family(host), socket.SOCK_STREAM)) as one:
+    with _closed_on_error(new_socket(_family(host))) as one:
         one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if shared:
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -91,12 +100,16 @@ def bound(address: Address, *, shared: bool) -> Iterator[socket.socket]:
         yield one
 
 
-def connect(target: tuple[str, int] | str, source: str = "") -> tuple[socket.socket, bool]:
+def connect(
+    target: tuple[str, int] | str, source: str = "", *, new_socket: NewSocket = socket.socket
+) -> tuple[socket.socket, bool]:
     """Start connecting to an IP address or a Unix socket; also return whether that is done."""
-    family = socket.AF_UNIX if isinstance(target, str) else _family(target[0])
-    with _closed_on_error(socket.socket(family, socket.SOCK_STREAM)) as one:
+    one = (
+        socket.socket(socket.AF_UNIX) if isinstance(target, str) else new_socket(_family(target[0]))
+    )
+    with _closed_on_error(one):
         if not isinstance(target, str):
-            _tune(one, target[0])
+            tune(one, target[0])
         if source:
             one.setsockopt(socket.SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             one.bind((source, 0))
@@ -166,7 +179,8 @@ def _family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
-def _tune(one: socket.socket, host: str) -> None:
+def tune(one: socket.socket, host: str) -> None:
+    """Set the options of a TCP socket that is bound or connected to ``host``."""
     # otherwise every handshake waits 40 ms for a delayed ACK
     one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     keepalive.enable(one)

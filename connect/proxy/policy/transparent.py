@@ -102,7 +102,8 @@ class Destinations:
         if original.host in self._containers:
             name, container, identity = self._containers[original.host]
             if original.port not in container.public:
-                at = Endpoint(host=original.host, port=original.port, identity=identity)
+                host, port, proxy_id = original.host, original.port, container.proxy_id
+                at = Endpoint(host=host, port=port, identity=identity, service_id=proxy_id)
                 return Destination(name, at, is_other_port=True)
         instances = self._direct.get(original.host, ())
         if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'

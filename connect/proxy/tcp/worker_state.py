@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -51,6 +51,7 @@ from lictor.connect.traffic.tap import TapBuffer
 from lictor.runtime.logs.path_failures import PathFailures
 
 from .batch_relay import BatchRelay
+from .network_paths import NetworkPaths
 from .relay import Relay
 
 SPARE_FILES: Final = 64
@@ -134,6 +135,14 @@ class WorkerState:
         """Connections parked for sending no ClientHello while others waited; they hold a slot."""
         self.on_capacity_freed: Callable[[], None] = lambda: None
         """Called when a handshake or a connection ends."""
+        self.local_workers: Mapping[str, WorkerState] = {}
+        """The units that this process serves, by proxy ID. Empty in a sidecar."""
+        self.network_paths: NetworkPaths | None = None
+        """This unit's paths to the ``local_workers``."""
+        self.local_calls = 0
+        """How many of ``inbound`` come from ``local_workers``."""
+        self.application: object = None
+        """The HTTP layer's state for the program, which such a caller needs."""
 
     @property
     def bounds(self) -> Bounds:
@@ -177,12 +186,32 @@ class WorkerState:
         """The number of connections."""
         return len(self.inbound) + len(self.outbound)
 
-    def source_for(self, accepted: Socket, application: Address) -> str:
-        """The address from which to dial ``application``, so that it sees the caller's; or none."""
+    @property
+    def accepted_count(self) -> int:
+        """The connections that count against the limit. A local call counts only at its caller."""
+        return len(self.inbound) + len(self.outbound) - self.local_calls
+
+    def program_at(self, dialed: str) -> Address:
+        """The program's declared port: at the ``dialed`` address, if the program listens there."""
+        assert self.snapshot is not None
+        assert self.snapshot.public is not None
+        program, container = self.snapshot.public.app, self.snapshot.container
+        if container is None or dialed == program.host or dialed not in container.listening:
+            return program
+        return replace(program, host=dialed)
+
+    def source_for(self, caller: str, application: Address) -> str:
+        """The address from which to dial ``application``, so that it sees ``caller``; or none."""
         container = self.snapshot.container if self.snapshot else None
         if container is None or application.host not in container.addresses:
             return ""
-        return stand_in(self.io.peer(accepted).host, application.host, container.addresses)
+        return stand_in(caller, application.host, container.addresses)
+
+    def source_of(self, accepted: Socket, application: Address) -> str:
+        """As :meth:`source_for`, for the peer of ``accepted``."""
+        if self.snapshot is None or self.snapshot.container is None:
+            return ""
+        return self.source_for(self.io.peer(accepted).host, application)
 
     def note_port(self, port: Address, error: str) -> None:
         """Record how a call to a container's port, which no health check covers, has ended."""

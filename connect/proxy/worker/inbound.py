@@ -21,7 +21,7 @@ from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
 from lictor.connect.proxy.tls.client_hello import HANDSHAKE
 from lictor.connect.proxy.tls.contexts import BadPeer, error_text, failed, identity_of
-from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, PATIENT_TIMEOUT, Address
+from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, PATIENT_TIMEOUT, Address, Public
 
 from .plaintext import Plaintext, Refusal
 
@@ -63,6 +63,7 @@ class Inbound:
         self._account = ConnectionStats(state, DIRECTION, UNKNOWN, accepted)
         self._account.source = ""
         self._other_port = other_port
+        self._port = other_port.port if other_port else 0
         self._account.is_other_port = other_port is not None
         self._stream = SecureStream(accepted, state.contexts.server, server_side=True)
         self._app: Socket | None = None
@@ -101,7 +102,7 @@ class Inbound:
             return
         if self._identity is None:
             return  # it is authorized when its handshake completes
-        admission = self._state.rbac.admit(self._identity.service)
+        admission = self._state.rbac.admit(self._identity.service, self._port)
         if not admission.allowed:
             self._deny(admission)
 
@@ -219,7 +220,7 @@ class Inbound:
         if public is not None and public.protocol == HTTP and self._other_port is None:
             self._listen(self._identity)
             return
-        admission = state.rbac.admit(source)
+        admission = state.rbac.admit(source, self._port)
         state.note(source, admission)
         if admission.allowed:
             self._reason = admission.reason
@@ -247,7 +248,11 @@ class Inbound:
             return
         self._account.opened()
         self._account.carries_requests = True
-        side = InboundRequests(self._state, self._application, self._stream, identity)
+        state, application = self._state, self._application
+        source = state.source_of(self._stream.socket, state.public.app) if state.public else ""
+        certificate = self._stream.tls.getpeercert(binary_form=True) or b""
+        pool = application.pool_from(source)
+        side = InboundRequests(state, application, pool, identity, certificate)
         session = Session(self._io, self._stream, side, self._on_session_end)
         self._io.forget(self._stream.socket)
         self._session = session
@@ -267,7 +272,7 @@ class Inbound:
         if self._other_port is not None:
             app, timeout = self._other_port, PATIENT_TIMEOUT
         elif public is not None:
-            app, timeout = public.app, public.connect_timeout
+            app, timeout = self._program(public), public.connect_timeout
         else:
             self.abort("the service is not served here any more", "no_endpoint")
             return
@@ -276,7 +281,7 @@ class Inbound:
         self._account.endpoint = str(app)
         self._account.attempts = 1
         try:
-            source = self._state.source_for(self._stream.socket, app)
+            source = self._state.source_of(self._stream.socket, app)
             self._app, connected = self._io.connect(app, source)
         except OSError as error:
             self._on_dial_failed(error)
@@ -289,6 +294,13 @@ class Inbound:
         self._io.change(self._stream.socket, 0)
         self._io.watch(self._app, self._dialled, WRITE)
         self._timer = self._io.at(self._io.now + timeout, self._on_connect_timeout)
+
+    def _program(self, public: Public) -> Address:
+        """Where the program takes this call. A container has an address in each of its networks."""
+        snapshot = self._state.snapshot
+        if snapshot is None or snapshot.container is None:
+            return public.app
+        return self._state.program_at(self._io.bound(self._stream.socket).host)
 
     def _is_over_limit(self) -> bool:
         """Whether the service's connection limit is exceeded; if so, close this connection."""

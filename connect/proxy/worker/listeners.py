@@ -264,7 +264,7 @@ class Listeners:
         """Whether usage is below ``share`` of the limits."""
         state, bounds = self._state, self._state.bounds
         return (
-            state.connection_count < state.connection_limit * share
+            state.accepted_count < state.connection_limit * share
             and self._undecided(listener) < bounds.max_handshakes * share
         )
 
@@ -287,7 +287,7 @@ class Listeners:
                     state.parked[one] = None
                 elif since + BUSY_HANDSHAKE_TIMEOUT <= now:
                     self._faults.abort(one, "shed under load", "timeout")
-        if state.connection_count >= state.connection_limit:
+        if state.accepted_count >= state.connection_limit:
             self._close_parked()
         return self._has_capacity(listener, ALL)
 

@@ -40,13 +40,14 @@ from lictor.connect.proxycfg.snapshot import (
 
 from .drain import Drainer, Phase
 from .exposed import ExposedPaths
-from .faults import Faults
+from .faults import FAULT, Faults
 from .inbound import Inbound, permissive
 from .inspector import Inspector
 from .listeners import BIND_RETRY_INTERVAL, OTHER_PORTS, PUBLIC, Accepted, Listeners, ListenerSpecs
 from .outbound import Outbound
 from .parent_link import ParentLink
 from .plaintext import Plaintext, Refusal
+from .starting_neighbor import EarlyCall, is_awaited
 from .stats_report import stats_report
 from .target_drain import TargetDrainer
 
@@ -59,6 +60,7 @@ class Worker:
 
     ``parent`` is the IPC socket. With ``together``, several workers share the listeners and limits.
     ``sockets`` is the descriptor of the channel for listening sockets, if it has one.
+    ``local_workers`` is shared by the workers of all units in this process.
     """
 
     def __init__(
@@ -67,6 +69,8 @@ class Worker:
         parent: Socket,
         together: SharedMemory | None = None,
         sockets: int | None = None,
+        *,
+        local_workers: dict[str, WorkerState] | None = None,
     ) -> None:
         self._io = io
         self._parent = ParentLink(io, parent, self.on_message, self.drain)
@@ -94,7 +98,10 @@ class Worker:
         self._drainer = Drainer(self.state, self._faults, self._on_drain_phase)
         self._target_drainer = TargetDrainer(self.state, self._faults)
         io.caught = self._faults.contain
-        self._application = Application(self.state)
+        self._application = self.state.application = Application(self.state)
+        self._local_workers = self.state.local_workers = (
+            {} if local_workers is None else local_workers
+        )
         self._exposed = ExposedPaths(self.state)
         io.at(io.now + ipc.HEARTBEAT_INTERVAL, self._report_flows)
 
@@ -162,11 +169,16 @@ class Worker:
         if snapshot.policy.is_revoked:
             self._end_outbound(snapshot.policy.closed)
         self._application.refresh()
+        self._join_local_workers(snapshot)
         limit = snapshot.public.max_connections if snapshot.public else 0
         state.admitted.update(limit, state.shared, PUBLIC)
         self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
         self._faults.guard(partial(self._target_drainer.follow, snapshot))
         self._report_listeners(snapshot)
+
+    def _join_local_workers(self, snapshot: Snapshot) -> None:
+        if self.state.network_paths is not None and self._drainer.phase is Phase.SERVING:
+            self._local_workers[snapshot.proxy_id] = self.state
 
     def _follow_roots(self, before: Snapshot, snapshot: Snapshot) -> None:
         """End the connections that would outlast their peer's retired root."""
@@ -314,12 +326,20 @@ class Worker:
             return Plaintext(self.state, accepted, Refusal(NOT_REDIRECTED), inbound=True)
         return Inbound(self.state, accepted, self._application, other_port=original)
 
-    def _accept_redirected(self, accepted: Socket, requested: Requested | None = None) -> Accepted:
-        """Route a connection that iptables redirected to the outbound listener."""
+    def _accept_redirected(self, accepted: Socket) -> Accepted:
+        """Take a connection that the kernel has redirected to the outbound listener."""
+        original = self._io.original_destination(accepted)
+        if original is not None and is_awaited(self.state, original.host):
+            route = partial(self._route, accepted, original)
+            return EarlyCall(self.state, accepted, original.host, route)
+        return self._route(accepted, original)
+
+    def _route(
+        self, accepted: Socket, original: Address | None, requested: Requested | None = None
+    ) -> Accepted:
         io, state = self._io, self.state
-        original = io.original_destination(accepted)
         if (destination := self._destinations.of(original, requested)) is None:
-            return Inspector(state, accepted, partial(self._accept_redirected, accepted))
+            return Inspector(state, accepted, partial(self._route, accepted, original))
         name, instance, refusal, is_other_port = destination
         if instance is not None and not state.rbac.policy.is_revoked:
             upstream_state, upstream = self._upstreams[name], only(self._served[name], instance)
@@ -360,7 +380,20 @@ class Worker:
             self.on_message(ipc.CollectTaps(()))
         return self._parent.is_flushed
 
+    def give_up(self) -> None:
+        """After an error that no connection owns, end the calls that other units take part in."""
+        self._leave_local_workers()
+        for one in (*self.state.inbound, *self.state.outbound) if self.state.network_paths else ():
+            self._faults.abort(one, "the proxy of this service has failed", FAULT)
+
+    def _leave_local_workers(self) -> None:
+        """Take no more calls in one hop. A restarted container may have taken the place."""
+        snapshot = self.state.snapshot
+        if snapshot is not None and self._local_workers.get(snapshot.proxy_id) is self.state:
+            del self._local_workers[snapshot.proxy_id]
+
     def _on_drain_phase(self) -> None:
+        self._leave_local_workers()
         still_open = self._still_open()
         self._listeners.accept_queued(self._desired.keys() - still_open.keys())
         self._listeners.hold(still_open)

@@ -12,11 +12,15 @@ import os
 import socket
 import traceback
 from contextlib import suppress
+from typing import Final
 
 from lictor.connect.proxy.io.epoll import map_shared_memory
 from lictor.connect.proxy.io.nested import NestedIO, Scheduler
 
 from .main import Worker
+
+MAX_MESSAGE: Final = 256
+MAX_DESCRIPTORS: Final = 16
 
 
 class NodeWorker:
@@ -46,29 +50,33 @@ class NodeWorker:
                 self._remove(loop)
 
     def _receive(self) -> None:
-        message, fds, flags, _ = socket.recv_fds(self._control, 1, 3)
+        message, fds, flags, _ = socket.recv_fds(self._control, MAX_MESSAGE, MAX_DESCRIPTORS)
         if not message:
             self._is_open = False
             self._scheduler.forget_control()
             return
         if not flags & socket.MSG_CTRUNC:
             with suppress(OSError):  # too many files: the parent sees the socket close, and retries
-                self._add(fds)
+                self._add(message, fds)
         for fd in fds:
             os.close(fd)
 
-    def _add(self, fds: list[int]) -> None:
+    def _add(self, message: bytes, fds: list[int]) -> None:
         """Start a service; remove from ``fds`` what it now owns."""
         loop = NestedIO()
         shared = map_shared_memory(fds[2], self._number, self._size) if fds[2:] else None
         worker = Worker(loop, loop.inherited(fds.pop(0)), shared, fds.pop(0))
-        self._scheduler.add(loop, lambda: worker.state.connection_count)
+        self._start(loop, worker, fds)
+
+    def _start(self, loop: NestedIO, worker: Worker, fds: list[int]) -> None:
+        self._scheduler.add(loop, lambda: worker.state.accepted_count)
         self._services[loop] = (worker, fds.copy())
         fds.clear()
 
     def _fail(self, loop: NestedIO, error: Exception) -> None:
         """Reset the connections of a service whose state is unknown. The parent starts it again."""
         traceback.print_exception(error)
+        self._services[loop][0].give_up()
         loop.abandon(lambda _: True)
         self._remove(loop)
 

@@ -13,6 +13,7 @@ from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.route_counts import Backend, RouteKey
 from lictor.connect.proxy.stats import OVERFLOWS, Tally
 from lictor.connect.proxy.tcp.dialer import Dialer
+from lictor.connect.proxy.tcp.local_call import LocalConnection, takes_one_hop
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, OK, ConnectionStats, WorkerState
@@ -47,8 +48,10 @@ class Outbound:
         self._account.is_other_port = is_other_port
         self._tried: set[Key] = set()
         self._endpoint: Endpoint | None = None
-        self._attempt: Dialer | None = None
-        self._stream: SecureStream | None = None
+        self._attempt: Dialer | LocalConnection | None = None
+        self._local: LocalConnection | None = None
+        """The callee's side, once a call that takes one hop is connected."""
+        self._stream: PlainStream | SecureStream | None = None
         self._relay: Relay | None = None
         self._sessions = state.sessions
         self._begun = 0.0
@@ -131,11 +134,24 @@ class Outbound:
         self._account.endpoint = str(Address(host=endpoint.host, port=endpoint.port))
         self._sessions = self._state.sessions  # valid only for the current contexts
         self._timer = self._io.at(self._begun + self._selector.timeout, self._on_connect_timeout)
-        self._attempt = Dialer(self._state, endpoint, self._on_connected, self._on_connect_failed)
+        ready, failed = self._on_connected, self._on_connect_failed
+        if takes_one_hop(self._state, endpoint, is_http=False):
+            self._attempt = LocalConnection(self._state, endpoint, self._on_cut)
+            self._attempt.dial(ready, failed)
+        else:
+            self._attempt = Dialer(self._state, endpoint, ready, failed)
         self._attempt.start()
 
-    def _on_connected(self, stream: SecureStream) -> None:
+    def _on_cut(self, why: str, outcome: str) -> None:
+        """A local callee ends the call. A deny is no failure of its endpoint."""
+        if self._relay is None and self._endpoint is not None:
+            self._selector.left(self._endpoint, None)
+            self._endpoint = None
+        self.abort(why, outcome)
+
+    def _on_connected(self, stream: PlainStream | SecureStream) -> None:
         assert self._endpoint is not None
+        self._local = self._attempt if isinstance(self._attempt, LocalConnection) else None
         self._attempt, self._stream = None, stream
         self._stop_timer()
         self._dialled_out()
@@ -156,6 +172,8 @@ class Outbound:
             self._state.bounds,
             self._relayed,
         )
+        if self._local is not None:
+            self._local.opened(self._relay)
         self._relay.start()
 
     def _count(self, result: Result, seconds: float | None) -> RouteKey | None:
@@ -213,11 +231,18 @@ class Outbound:
         if why and self._outcome == OK:
             self._outcome, self._reason = "reset", why
         self._selector.left(endpoint, self._latency)
-        self._judge(endpoint, why)
         now = self._io.now
-        if not why and sessions.wants(endpoint, now):
-            # the ticket arrives after the handshake, so it is available only now
-            sessions.keep(endpoint, stream.tls.session, now)
+        if isinstance(stream, PlainStream):  # the program itself has accepted the connection
+            local, self._local = self._local, None
+            assert local is not None
+            assert self._relay is not None
+            self._stop_timer()
+            local.closed(self._relay, why)
+        else:
+            self._judge(endpoint, why)
+            if not why and sessions.wants(endpoint, now):
+                # the ticket arrives after the handshake, so it is available only now
+                sessions.keep(endpoint, stream.tls.session, now)
         self._leave()
 
     def _judge(self, endpoint: Endpoint, why: str) -> None:
@@ -238,6 +263,8 @@ class Outbound:
         self._io.reset(self._app)
         if self._stream is not None:  # an unexpected error came before it was relayed
             self._stream.socket.close()
+        if self._local is not None:
+            self._local.leave(self._outcome, self._reason)
         self._leave()
 
     def _leave(self) -> None:

@@ -7,7 +7,12 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
-from lictor.connect.firewall.connections import CONNECTED, CONNECTING, tcp_sockets
+from lictor.connect.firewall.connections import (
+    CONNECTED,
+    CONNECTING,
+    diagnostics_socket,
+    tcp_sockets,
+)
 from lictor.connect.proxy.handover import Borrow
 from lictor.connect.proxy.io.sockets import address_of
 from lictor.connect.proxy.parent.supervisor import Process
@@ -34,7 +39,11 @@ def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
     In the part for one container, an endpoint with a priority is another instance. After the
     agent's restart, the catalog lists such instances of removed containers for some seconds.
     """
-    called = {it.peer for it in tcp_sockets(CONNECTING | CONNECTED) if not it.is_local}
+    called = {
+        it.peer
+        for it in tcp_sockets(diagnostics_socket(), CONNECTING | CONNECTED)
+        if not it.is_local
+    }
     unready = [
         it
         for it in upstreams

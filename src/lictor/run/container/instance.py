@@ -16,7 +16,7 @@ import msgspec
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
-from lictor.connect.firewall.connections import LISTENING, tcp_sockets
+from lictor.connect.firewall.connections import LISTENING, diagnostics_socket, tcp_sockets
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.proxycfg.neighbors import (
     ALLOW,
@@ -117,7 +117,9 @@ def gone_hosts(settings: Unit, table: Table, snapshot: Snapshot | None) -> set[s
 
 def listening_hosts_by_netlink(port: int) -> list[str]:
     """The addresses with a listener on ``port``. ``/proc/net/tcp`` would take 10 ms to read."""
-    found = (it.addresses[0] for it in tcp_sockets(LISTENING) if it.port == port)
+    found = (
+        it.addresses[0] for it in tcp_sockets(diagnostics_socket(), LISTENING) if it.port == port
+    )
     return sorted({str(ip_address(it)) for it in found})
 
 

@@ -93,7 +93,7 @@ def listen(settings: Unit) -> Sockets:
 def _redirect(firewall: Nftables, settings: Unit, subnets: Sequence[str]) -> None:
     firewall.run(rules.container_outbound(USER, OUTBOUND_PORT, _name_server(), DNS_PORT, subnets))
     # A call to a closed port is being retried, and the next attempt must meet the new rules.
-    for each in connections.tcp_sockets(connections.CONNECTING):
+    for each in connections.tcp_sockets(connections.diagnostics_socket(), connections.CONNECTING):
         connections.forget(each)
     # The application's answers need a route, and an internal network has no default one.
     netlink.route_locally(FIXED_SOURCES[0])
@@ -122,10 +122,10 @@ def _close_ports(firewall: Nftables, own: Unit) -> tuple[rules.ContainerPorts, l
         excluded=[*own.closed, SIDECAR_PORT, *([] if own.is_undeclared else [own.port])],
     )
     firewall.run(rules.container_inbound(ports))
-    listeners = connections.tcp_sockets(connections.LISTENING)
+    listeners = connections.tcp_sockets(connections.diagnostics_socket(), connections.LISTENING)
     closed = sorted({it.port for it in listeners if (it.port, "tcp") not in own.public})
     firewall.run(rules.container_inbound(ports, closed))
-    for each in connections.tcp_sockets(connections.CONNECTED):
+    for each in connections.tcp_sockets(connections.diagnostics_socket(), connections.CONNECTED):
         is_host = each.port in own.for_host and each.peer[0] in own.gateways
         if each.port in closed and not (each.is_local or is_host or connections.reset(each)):
             sys.stderr.write("This kernel ends an earlier connection only at its next packet.\n")

@@ -1,0 +1,104 @@
+"""The event loop of one unit in the node proxy. Its sockets belong to the unit's network.
+
+A call between two units runs in the caller's loop, and changes the callee's state. So all loops of
+a process share one clock, and a loop wakes when another gives it work.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from typing import Final, override
+
+from lictor.connect.firewall.sources import PROBE_DSCP
+from lictor.connect.proxycfg.snapshot import Address
+
+from . import sockets
+from .epoll import EpollTimer
+from .interfaces import Listening, Socket
+from .nested import NestedIO, Scheduler
+from .resolver import HostResolver
+from .supply import SocketSupply
+
+PROBE_CLASS: Final = PROBE_DSCP << 2
+"""The second byte of an IP header, whose first six bits are the DSCP."""
+
+
+class UnitIO(NestedIO):
+    """The loop of a unit. It owns ``supply``, and ``listeners``, to which the unit's rules lead.
+
+    ``look_up`` resolves a host name in the unit's network.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        supply: SocketSupply,
+        listeners: Sequence[socket.socket],
+        look_up: Callable[[str], str],
+    ) -> None:
+        self._scheduler, self._supply, self.due = scheduler, supply, 0.0
+        super().__init__()
+        self._listeners = {
+            _place(sockets.address_of(each.getsockname())): each for each in listeners
+        }
+        self.ipv6 = any(listener.family == socket.AF_INET6 for listener in listeners)
+        self._new_socket, self._names = supply.tcp, HostResolver(look_up)
+
+    @property
+    @override
+    def now(self) -> float:
+        return self._scheduler.now
+
+    @now.setter
+    def now(self, now: float) -> None:
+        self._scheduler.now = now
+
+    @override
+    def at(self, when: float, action: Callable[[], None]) -> EpollTimer:
+        if when < self.due:
+            self._scheduler.wake(self, when)
+        return super().at(when, action)
+
+    @override
+    def last(self, action: Callable[[], None]) -> None:
+        if self._scheduler.running is not self:
+            self._scheduler.wake(self, 0.0)
+        self._last.append(action)
+
+    @override
+    def check_free(self, address: Address) -> None:
+        """Do nothing: only the unit's own programs compete for its ports."""
+
+    @override
+    def listen(self, address: Address, *, shared: bool) -> Listening:
+        if (given := self._listeners.get(_place(address))) is None:
+            return super().listen(address, shared=shared)
+        listener = given.dup()
+        listener.settimeout(0.0)
+        return listener
+
+    def start_probe(self, address: Address) -> Socket:
+        """Begin a connection that a neighbor's kernel answers, and no program sees."""
+
+        def marked(family: int) -> socket.socket:
+            probe = self._supply.tcp(family)
+            if family == socket.AF_INET6:
+                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, PROBE_CLASS)
+            else:
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, PROBE_CLASS)
+            return probe
+
+        return sockets.connect((address.host, address.port), new_socket=marked)[0]
+
+    @override
+    def close(self) -> None:
+        super().close()
+        self._supply.close()
+        for listener in self._listeners.values():
+            listener.close()
+
+
+def _place(address: Address) -> tuple[str, int]:
+    """A key that is equal for the wildcard addresses of both IP versions."""
+    return ("" if address.host in {"0.0.0.0", "::"} else address.host), address.port  # noqa: S104
