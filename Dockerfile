@@ -50,8 +50,9 @@ COPY raft raft
 COPY registry registry
 COPY src src
 RUN pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
-# Python's images have no bytecode for the standard library, so each sidecar would compile it before it closes a port.
-RUN python3 -c 'import lictor.run.container.__main__, lictor.run.container.sidecar, lictor.sync.docker.main, lictor.daemon.main, docker, runpy'
+# Python's images have no bytecode for the standard library, so the proxy's parent would compile it before it closes a port.
+RUN python3 -c 'import lictor.connect.units.parent, lictor.run.container.node, lictor.run.pod.sidecar, \
+        lictor.sync.docker.main, lictor.daemon.main, docker, runpy'
 
 COPY CHANGES.md LICENSE README.md /usr/share/doc/lictor/
 COPY docs /usr/share/doc/lictor/docs

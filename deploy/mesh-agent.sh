@@ -1,5 +1,5 @@
 #!/bin/sh
-# The agent of lictor.yml and mesh.yml. Without a token, its API only shows the services.
+# The agent of lictor.yml, mesh.yml and host.yml. Without a token, its API only shows the services.
 set -eu
 umask 077
 [ -s /data/management.token ] || cat /proc/sys/kernel/random/uuid >/data/management.token
@@ -34,7 +34,7 @@ services {
   id    = "$1"
   name  = "lictor-docker-mesh"
   token = "$(cat /data/management.token)"
-  check { id = "$1" name = "Containers get sidecars" ttl = "87600h" status = "$2" notes = "$3" }
+  check { id = "$1" name = "Containers join the mesh" ttl = "87600h" status = "$2" notes = "$3" }
 }
 END
 }
@@ -51,46 +51,11 @@ fi
 
 new_secret() { cat /proc/sys/kernel/random/uuid >/run/lictor/sync.token; }
 
-# One process creates the tokens, and the sync's comes first: the applications' calls wait for it.
-create_tokens() {
-    python3 - <<'END'
-import sys
-import time
-from pathlib import Path
-
-from lictor.client import AgentError, Client
-
-http = Client("unix:///run/lictor/socket.http", token_file="/data/management.token").http
-
-def policy(name, rules):
-    if all(it["Name"] != name for it in http.get("/v1/acl/policies").value()):
-        rules += ' node_prefix "" { policy = "read" }'
-        http.put("/v1/acl/policy", body={"Name": name, "Rules": rules})
-    return {"Name": name}
-
-until = time.monotonic() + 60
-while True:
-    try:
-        own = policy("docker-mesh", 'service_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }')
-        break
-    except AgentError as error:  # the agent is starting
-        if time.monotonic() > until:
-            sys.exit(f"The mesh's tokens are not created yet: {error}")
-        time.sleep(0.05)
-secret = Path("/run/lictor/sync.token").read_text().strip()
-http.put("/v1/acl/token", body={"Description": "Docker sync", "SecretID": secret, "Policies": [own]})
-path = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
-anonymous = http.get(path).value()
-anonymous["Policies"] = [*(anonymous.get("Policies") or ()), policy("discovery", 'service_prefix "" { policy = "read" }')]
-http.put(path, body=anonymous)
-END
-}
-
 if [ ! -e /data/configured ] || [ ! -s /run/lictor/sync.token ]; then
     rm -f /data/configured
-    new_secret # now, so that the sidecars have it by the time that it is valid
+    new_secret # now, so that the proxy has it by the time that it is valid
     {
-        until create_tokens; do sleep 1 && new_secret; done
+        until python3 -m lictor.cli.image.mesh_tokens; do sleep 1 && new_secret; done
         touch /data/configured
     } &
 fi

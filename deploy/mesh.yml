@@ -18,7 +18,11 @@ services:
       admin-lictor: {}
       default:
         ipv4_address: ${LICTOR_NET:-10.86.0}.2
-    depends_on: [lictor-sync] # which closes the ports even if the agent cannot start
+    depends_on: [lictor-sync, lictor-proxy] # which close the ports even if the agent cannot start
+    healthcheck: # the tokens exist, and port 8500 listens
+      test: [CMD-SHELL, "test -e /data/configured && grep -q ':2134 0*:0000 0A' /proc/net/tcp*"]
+      interval: 5s
+      start_period: 60s
 
   lictor-sync:
     image: *image
@@ -27,6 +31,7 @@ services:
     command: sync docker -mesh -project=${COMPOSE_PROJECT_NAME} -network=${COMPOSE_PROJECT_NAME}_default -data-dir=/run/lictor/sync -listen=127.0.0.1:8080
     user: root # the image's own user may not open the engine's socket
     userns_mode: host # nor may a remapped root
+    security_opt: [label=disable] # nor may a process that SELinux confines
     network_mode: none
     environment:
       LICTOR_HTTP_ADDR: unix:///run/lictor/socket.http
@@ -37,6 +42,22 @@ services:
       interval: 5s
       retries: 1
       start_period: 60s
+
+  lictor-proxy: # enters the containers' networks as root, and carries their calls as another user
+    image: *image
+    pull_policy: never
+    restart: unless-stopped
+    command: sync proxy -data-dir=/run/lictor/sync
+    user: root
+    userns_mode: host
+    pid: host
+    network_mode: host
+    cap_drop: [ALL]
+    cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, SETUID, SETGID, KILL, CHOWN, DAC_OVERRIDE]
+    security_opt: [no-new-privileges, apparmor=unconfined, label=disable]
+    read_only: true
+    tmpfs: [/tmp, /data, /consul/data] # the last two instead of the image's volumes
+    volumes: ["lictor-run:/run/lictor"]
 
 networks:
   # A published port leads to the first network by name. So no application can read a browser's token.

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+import os
+import resource
+from pathlib import Path
+from typing import Any, Final
 
 from lictor.cli.api.settings import Http
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure
+from lictor.process.interpreter import python_command
+from lictor.process.terminal import echo
 
 from .base import Group
+
+DATA_DIR: Final = "/var/lib/lictor-sync-docker"
 
 sync = Group(
     "sync",
@@ -24,15 +31,20 @@ sync = Group(
 
 @sync.command("docker", summary="Register the containers of a Docker engine", http=Http.CLIENT)
 @flag("-all", BOOL, "Also register unlabelled containers that have a port, by their Compose name.")
-@flag("-mesh", BOOL, "Keep a sidecar for each container with the label lictor.mesh.")
-@flag("-image", TEXT, "The sidecars' image. By default the sync's own, or else lictor.", default="")
+@flag("-mesh", BOOL, "Put each container with the label lictor.mesh into the mesh.")
+@flag("-image", TEXT, "Ignored, since the mesh starts no containers.", default="")
 @flag(
     "-data-dir",
     TEXT,
-    "A folder for the files that the sidecars read; by default /var/lib/lictor-sync-docker.",
+    f"A folder that the sync shares with the mesh's proxy; by default {DATA_DIR}.",
     default="",
 )
 @flag("-project", TEXT, "Leave out the containers of other Compose projects.", default="")
+@flag(
+    "-project-names",
+    BOOL,
+    "Name a Compose project's services SERVICE--PROJECT, and register their own addresses.",
+)
 @flag("-registrator", BOOL, "Also read registrator's SERVICE_* labels and variables.")
 @flag(
     "-network",
@@ -53,11 +65,12 @@ sync = Group(
 @flag("-dry-run", BOOL, "Print what would be written and removed, and exit.")
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
 @flag("-log-json", BOOL, "Log in JSON.")
-def docker(agent: HTTPClient, **flags: Any) -> None:
+def docker(agent: HTTPClient, image: str, data_dir: str, **flags: Any) -> None:
     """Register the containers of a Docker engine with the local agent, until interrupted.
 
-    With -mesh, a container with the label lictor.mesh gets a sidecar, and joins the mesh. The
-    label's value is tcp, http, http2 or grpc:
+    With -mesh, a container with the label lictor.mesh joins the mesh. The label's value is tcp,
+    http, http2 or grpc. A sync that runs as root starts the mesh's proxy, and any other needs
+    `lictor sync proxy`:
 
     $ lictor sync docker -mesh -http-addr=unix:///run/lictor-control/socket.http
 
@@ -73,7 +86,32 @@ def docker(agent: HTTPClient, **flags: Any) -> None:
 
     if flags["critical_after"] is None:
         del flags["critical_after"]
-    run_docker_sync(agent.settings, **flags)
+    if data_dir and not flags["mesh"]:
+        raise Failure("Error: -data-dir has no effect without -mesh")
+    if image:
+        echo("Warning: -image has no effect, since the mesh starts no containers.", err=True)
+    run_docker_sync(agent.settings, data_dir=Path(data_dir or DATA_DIR), **flags)
+
+
+@sync.command("proxy", summary="Carry the calls of a host's containers")
+@flag("-data-dir", TEXT, "The same folder as the sync's.", default=DATA_DIR)
+def proxy(data_dir: str) -> None:
+    """Close the ports and carry the calls of the containers of `lictor sync docker -mesh`.
+
+    It must run as root, in the host's PID and network namespaces. The processes that carry the
+    calls have no privileges. Connections last while the sync restarts.
+
+    $ lictor sync proxy -data-dir=/var/lib/lictor-sync-docker
+    """
+    from lictor.connect.units.control import PARENT_MODULE
+
+    if os.geteuid() != 0:
+        raise Failure("Error: only root can enter the networks of containers")
+    # Not by `ulimits` in Compose: an engine with a lower limit would not start the container.
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    command = [*python_command(), "-m", PARENT_MODULE, str(Path(data_dir).resolve())]
+    os.execv(command[0], command)  # noqa: S606 - so that the modules of the command line are freed
 
 
 @sync.command("kubernetes", summary="Sync services with a Kubernetes cluster", http=Http.CLIENT)

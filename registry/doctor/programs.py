@@ -135,7 +135,7 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
                 yield warning(
                     it.node.name,
                     "its Docker sync does not report, so a container that starts there may "
-                    "get no sidecar, and keep its ports open",
+                    "stay outside the mesh, and keep its ports open",
                     "Start `lictor sync docker -mesh`, or read its log. If it is gone for good, "
                     f"run `{deregister}` on that host.",
                 )

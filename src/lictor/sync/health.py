@@ -30,7 +30,7 @@ class Health:
         self._untried = set(tasks)
         self._failures: dict[str, _Failure] = {}
         self.is_starting = False
-        """Whether sidecars are starting, which delays only the first answer of "ready"."""
+        """Whether the mesh is starting, which delays only the first answer of "ready"."""
         self._was_ready = False
         self.metrics = SyncMetrics()
         self.metrics.ready.set_function(lambda: not self.obstacles())
@@ -68,7 +68,7 @@ class Health:
             f"{'cannot' if it in failures else 'has yet to'} {it}" for it in self.obstacles()
         ]
         if self.is_starting and not self._was_ready:
-            reasons.append("waits for sidecars to start")
+            reasons.append("waits for the proxy to serve the containers")
         self._was_ready |= not reasons
         return reasons
 

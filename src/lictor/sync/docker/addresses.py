@@ -18,6 +18,7 @@ class Addresses:
         self, containers: Sequence[Container], options: Options, agent_address: str
     ) -> None:
         self._network = options.network
+        self._uses_project_network = options.project_names and not options.host_address
         self._host = options.host_address or agent_address
         self._by_mode = {f"container:{key}": it for it in containers for key in (it.name, it.id)}
         self._is_host_unknown = not options.host_address and any(
@@ -29,10 +30,19 @@ class Addresses:
     def _network_owner(self, container: Container) -> Container:
         return self._by_mode.get(container.host_config.network_mode, container)
 
+    def _network_of(self, container: Container) -> str:
+        """The network in which callers reach ``container``; empty if they call the host."""
+        if self._network or not self._uses_project_network or container.is_in_host_network:
+            return self._network
+        if len(container.networks) == 1:
+            return next(iter(container.networks))
+        return f"{container.project}_default" if container.project else "bridge"
+
     def ports(self, container: Container) -> list[Port]:
-        """The published ports, or with ``-network`` the exposed ones."""
-        bindings = self._network_owner(container).ports or ()
-        return sorted({each.port for each in bindings if self._network or each.public_port})
+        """The published ports, or the exposed ones if callers are in the container's network."""
+        container = self._network_owner(container)
+        network = self._network_of(container)
+        return sorted({each.port for each in container.ports or () if network or each.public_port})
 
     def has_own_port(self, container: Container) -> bool:
         """Whether ``-all`` applies to it."""
@@ -42,13 +52,13 @@ class Addresses:
     def of(self, container: Container, port: Port) -> tuple[str, int]:
         """The address and port to register. Raises Unusable."""
         container = self._network_owner(container)
-        if self._network:
-            network = container.networks.get(self._network)
+        if name := self._network_of(container):
+            network = container.networks.get(name)
             if network and (address := network.ipv4 or network.ipv6):
                 return address, port.number
             others = ", ".join(sorted(container.networks)) or "none"
-            raise Unusable(f"it has no address in {self._network}; its networks: {others}")
-        if container.host_config.network_mode == "host":
+            raise Unusable(f"it has no address in {name}; its networks: {others}")
+        if container.is_in_host_network:
             return self._host_address(), port.number
         return self._published(container, port)
 

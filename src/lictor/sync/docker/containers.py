@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -68,8 +69,7 @@ class Container(_Object, frozen=True):
     status: str = ""
     health: _Health | str | None = None
     """Podman has the result of a health check only here, and an older Docker only in ``status``."""
-    created: int = 0
-    """Seconds since the Unix epoch."""
+    command: str = ""
     image_id: str = field(name="ImageID", default="")
     names: list[str] | None = None
     labels: dict[str, str] | None = None
@@ -89,15 +89,30 @@ class Container(_Object, frozen=True):
         return (self.network_settings and self.network_settings.networks) or {}
 
     @property
+    def is_in_host_network(self) -> bool:
+        """Whether the container uses the host's network."""
+        return self.host_config.network_mode == "host" or "host" in self.networks
+
+    @property
+    def shares_network(self) -> bool:
+        """Whether the container's network is the host's, or was made for another container."""
+        is_joined = self.host_config.network_mode.startswith(("container:", "ns:"))
+        return is_joined or self.is_in_host_network
+
+    @property
     def addresses(self) -> list[tuple[str, str]]:
         """Each with the ID of its network."""
-        networks = (it for _, it in sorted(self.networks.items()))
-        return [(it.id, address) for it in networks for address in (it.ipv4, it.ipv6) if address]
+        return [
+            (network.id, address)
+            for _, network in sorted(self.networks.items())
+            for address in (network.ipv4, network.ipv6)
+            if address
+        ]
 
     @property
     def interfaces(self) -> list[str]:
         """The container's addresses, each with the length of its prefix."""
-        networks = [it for _, it in sorted(self.networks.items())]
+        networks = [network for _, network in sorted(self.networks.items())]
         found = [(it.ipv4, it.ipv4_prefix or 16) for it in networks]
         found += [(it.ipv6, it.ipv6_prefix or 64) for it in networks]
         return [f"{address}/{length}" for address, length in found if address]
@@ -116,7 +131,8 @@ class Container(_Object, frozen=True):
     @property
     def own_labels(self) -> dict[str, str]:
         """The labels that are meant for Lictor."""
-        return {key: it for key, it in (self.labels or {}).items() if key.startswith("lictor.")}
+        labels = self.labels or {}
+        return {key: value for key, value in labels.items() if key.startswith("lictor.")}
 
     @property
     def default_name(self) -> str:
@@ -159,6 +175,8 @@ class Config(_Object, frozen=True):
 
 class _State(_Object, frozen=True):
     started_at: datetime
+    pid: int = 0
+    """In the host's PID namespace; 0 unless the container runs."""
 
 
 class _Mount(_Object, frozen=True):
@@ -187,8 +205,12 @@ class Details(_Object, frozen=True):
 
     config: Config
     state: _State
-    image: str = ""
+    host_config: _HostConfig = _HostConfig()
     mounts: list[_Mount] | None = None
+
+    def is_stopped_by_any(self, signals: Mapping[str, float], *, wall: float) -> bool:
+        """Whether a stop still lasts. ``signals`` has the time at which each was last sent."""
+        return any(self.is_stopped_by(name, sent_at=at, wall=wall) for name, at in signals.items())
 
     def is_stopped_by(self, signal: str, *, sent_at: float, wall: float) -> bool:
         """Whether ``signal`` began a stop that still lasts. Times are since the Unix epoch."""
@@ -206,7 +228,9 @@ class Listing(NamedTuple):
 
     containers: list[Container]
     configs: Mapping[str, Config]
-    """Only with ``-registrator``."""
+    """Only with ``-registrator``, and for the mesh."""
     stopping: set[str]
     errors: Mapping[str, str]
     """Why a container could not be inspected."""
+    pids: Mapping[str, int] = MappingProxyType({})
+    """Only for the mesh."""

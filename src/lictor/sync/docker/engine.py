@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -19,7 +19,8 @@ from .containers import Container, Details, Image
 SOCKET: Final = Path("/var/run/docker.sock")
 TIMEOUT: Final = 5
 WRITE_TIMEOUT: Final = 60
-LOG_LINES: Final = 200
+MAX_FILTER: Final = 50
+"""Container IDs in the URL of one request."""
 _EVENTS: Final = {
     "type": ["container", "network"],
     "event": [
@@ -40,6 +41,15 @@ class Event(msgspec.Struct, rename="pascal"):
     action: str
     actor: _Actor
     time_nano: int = msgspec.field(name="timeNano", default=0)
+    type: str = "container"
+
+    @property
+    def container(self) -> str:
+        """The ID of the container that the event concerns."""
+        attributes = self.actor.attributes or {}
+        return (
+            attributes.get("container", self.actor.id) if self.type == "network" else self.actor.id
+        )
 
 
 class Engine:
@@ -122,10 +132,16 @@ class Engine:
             raise SyncError("the engine has no stable ID: choose one with -engine-id")
         return first
 
-    def containers(self) -> list[Container]:
-        """The running and paused containers."""
+    def ping(self) -> None:
+        """Make the cheapest request."""
         with self._api() as api:
-            listed = msgspec.convert(api.containers(), list[Container])
+            api.ping()
+
+    def containers(self, ids: Collection[str] = ()) -> list[Container]:
+        """The running and paused containers. With ``ids``, the others may be left out."""
+        filters = {"id": sorted(ids)} if 0 < len(ids) <= MAX_FILTER else None
+        with self._api() as api:
+            listed = msgspec.convert(api.containers(filters=filters), list[Container])
         return [each for each in listed if each.state in {"running", "paused"}]
 
     def inspect(self, container_id: str) -> Details:
@@ -144,19 +160,6 @@ class Engine:
         with self._api() as api, suppress(self._sdk.errors.NotFound):
             return msgspec.convert(api.inspect_image(name), Image)
         return None
-
-    def log(self, container_id: str) -> str | None:
-        """The last lines of a container's output; ``None`` if its log driver keeps none."""
-        with self._api() as api:
-            try:
-                return str(api.logs(container_id, tail=LOG_LINES).decode(errors="replace"))
-            except self._sdk.errors.APIError as error:
-                return None if error.status_code == 501 else ""  # else it is being removed
-
-    def start(self, name: str, config: Mapping[str, Any]) -> None:
-        """Create a container, and start it."""
-        with self._api() as api:
-            api.start(api.create_container_from_config(config, name))
 
     def remove(self, container_id: str) -> None:
         """Kill a container, and return when its name is free."""
@@ -181,7 +184,10 @@ def _cause(error: BaseException) -> str:
     while inner is not None:
         if isinstance(inner, PermissionError):
             if os.geteuid() == 0:
-                return "permission denied: with userns-remap, the sync needs userns_mode: host"
+                return (
+                    "permission denied: with SELinux, the sync needs the security_opt"
+                    " label=disable, and with userns-remap it needs userns_mode: host"
+                )
             return "permission denied: run as root, or in the group that owns the socket"
         if isinstance(inner, OSError) and inner.strerror and isinstance(inner.errno, int):
             return inner.strerror

@@ -23,6 +23,8 @@ SYNC: Final = "external-docker-sync"
 CONTAINER_ID: Final = "external-docker-id"
 MAX_SERVICES: Final = 64
 """Of one container, which may expose a range of thousands of ports."""
+MAX_NAME: Final = 63
+"""Characters in a label of DNS."""
 
 
 class Service(Struct, frozen=True, rename="pascal"):
@@ -84,40 +86,49 @@ class Desired:
             except Unusable as error:
                 self.problems.append(Problem(each.name, str(error)))
         named = [
-            (each, it.service.name) for each in listing.containers for it in found.get(each.id, ())
+            (container, instance.service.name)
+            for container in listing.containers
+            for instance in found.get(container.id, ())
         ]
-        unnamed = [it for it in self._unnamed if it[0].id in found]
+        unnamed = [(container, name) for container, name in self._unnamed if container.id in found]
         for each, reason in contenders(named, unnamed, registered, reported):
             del found[each.id]
             self.problems.append(Problem(each.name, reason))
         self.instances = {it.service.id: it for each in found.values() for it in each}
 
     def _requests(self, container: Container) -> list[labels.Request]:
-        own = container.own_labels
-        if not self._options.covers(container) or (self._options.mesh and labels.MESH in own):
+        given = container.own_labels
+        if not self._options.covers(container) or (self._options.mesh and labels.MESH in given):
             return []
-        if container.compose("oneoff") == "True" or labels.boolean(own, "lictor.ignore"):
+        if container.compose("oneoff") == "True" or labels.boolean(given, "lictor.ignore"):
             return []
-        if labels.MESH in own:
+        if labels.MESH in given:
             raise Unusable(f"{labels.MESH} needs `lictor sync docker -mesh`; its ports are open")
         if container.id in self._listing.errors:
             raise Unusable(self._listing.errors[container.id])
-        own.pop("lictor.ignore", None)
+        given.pop("lictor.ignore", None)
+        if given.pop(labels.ALLOW, None) is not None:
+            reason = f"{labels.ALLOW} has no effect without {labels.MESH}, so anyone can call it"
+            self.problems.append(Problem(container.name, reason))
         ports, config = self._addresses.ports(container), self._listing.configs.get(container.id)
-        if not own and config and (settings := registrator.settings_of(container, config)):
+        if not given and config and (settings := registrator.settings_of(container, config)):
             for key in registrator.without_effect(settings, config, ports):
                 self.problems.append(Problem(container.name, f"{key} has no effect"))
             return registrator.requests(container, config, ports)
-        is_candidate = self._options.all and (own or self._addresses.has_own_port(container))
-        if is_candidate and labels.lacks_name(own):
-            name = own["lictor.service"] = container.default_name
-            self._unnamed.append((container, name))
-        return labels.requests(own, ports)
+        is_candidate = self._options.all and (given or self._addresses.has_own_port(container))
+        if is_candidate and labels.lacks_name(given):
+            name = given["lictor.service"] = container.default_name
+            scope = self._options.scope(container)
+            self._unnamed.append((container, labels.qualified(name, scope)))
+        return labels.requests(given, ports)
 
     def _instance(self, container: Container, request: labels.Request) -> Instance:
         address, port = self._addresses.of(container, request.port)
         number, protocol = request.port
-        id_ = f"{request.name}-{container.id[:12]}-{number}{protocol}-{self._sync_id}"
+        name = labels.qualified(request.name, self._options.scope(container))
+        if len(name) > MAX_NAME:
+            raise Unusable(f"the name {name} is too long: choose another with lictor.service")
+        id_ = f"{name}-{container.id[:12]}-{number}{protocol}-{self._sync_id}"
         meta = request.meta | {
             "external-source": "docker",
             ENGINE: self._options.engine_id,
@@ -125,7 +136,7 @@ class Desired:
             CONTAINER_ID: container.id,
             CONTAINER_NAME: container.name,
         }
-        service = Service(id_, request.name, address, port, request.tags, meta)
+        service = Service(id_, name, address, port, request.tags, meta)
         failure = container.failure(is_stopping=container.id in self._listing.stopping)
         ttl_check = {
             "CheckID": service.ttl_check_id,

@@ -24,30 +24,30 @@ from lictor.sync.term import Retries, log
 
 from .engine import WRITE_TIMEOUT, Engine
 from .mesh import Mesh
-from .mesh_folder import Folder, find_template
+from .mesh_folder import Folder, find_home
 from .mesh_report import MeshReport
 from .observer import Observer
+from .old_sidecars import OldSidecars
 from .options import Options
+from .parent_link import ParentLink, is_privileged
+from .tracker import Tracker
 from .worker import Worker
 
-DATA_DIR: Final = "/var/lib/lictor-sync-docker"
-MAX_STARTS: Final = 8
-"""Sidecars that are started or removed at one time."""
+MAX_REQUESTS: Final = 16
+"""Containers that are inspected at one time, and sidecars that are removed at one time."""
 TOKEN_RETRY: Final = 0.2
 
 
 def run_docker_sync(
-    settings: ConnectionSettings, *, dry_run: bool, image: str, data_dir: str, **flags: Any
+    settings: ConnectionSettings, *, dry_run: bool, data_dir: Path, **flags: Any
 ) -> None:
     """Sync until a signal ends it. ``flags`` are those of ``started``. Raises Failure."""
     with started(settings, Options, **flags) as (connect, options, address), ExitStack() as stack:
         engine = stack.enter_context(closing(Engine(os.environ)))
         if not (engine.is_local or options.network or options.host_address):
             raise SyncError("DOCKER_HOST names another host: set -host-address or -network")
-        if (image or data_dir) and not options.mesh:
-            raise SyncError("-image and -data-dir have no effect without -mesh")
         observer, now = Observer(engine, time.time), time.monotonic  # noqa: TID251  (an entry point)
-        mesh = _mesh(settings, options, image, Path(data_dir or DATA_DIR)) if options.mesh else None
+        mesh = _mesh(settings, options, observer, data_dir, stack) if options.mesh else None
 
         def new_worker(client: Client) -> Worker:
             report = MeshReport(client, mesh, now) if mesh else None
@@ -58,15 +58,16 @@ def run_docker_sync(
         if dry_run:
             echo(*new_worker(connect()).dry_run())
             return
-        executor = stack.enter_context(ThreadPoolExecutor(1 + MAX_STARTS))
+        executor = stack.enter_context(ThreadPoolExecutor(1))
         stack.enter_context(until_interrupted())
         stop = threading.Event()
-        for each in (observer, mesh.observer) if mesh else (observer,):
-            arguments = Engine(os.environ), stop
-            threading.Thread(target=each.follow, args=arguments, name="events", daemon=True).start()
-            stack.callback(each.changed.set)
+        arguments = Engine(os.environ), stop, *([mesh.tracker.receive] if mesh else [])
+        threading.Thread(target=observer.follow, args=arguments, name="events", daemon=True).start()
+        stack.callback(observer.changed.set)
+        if mesh:
+            stack.callback(mesh.tracker.changed.set)
         stack.callback(stop.set)
-        keeping = executor.submit(mesh.run, stop, executor) if mesh else None
+        keeping = executor.submit(mesh.run, stop) if mesh else None
         if keeping:
             keeping.add_done_callback(lambda _: stop.set())
         worker = new_worker(_await_token(connect, stop) if mesh else connect())
@@ -91,20 +92,34 @@ def _await_token(connect: Callable[[], Client], stop: threading.Event) -> Client
                 raise
 
 
-def _mesh(settings: ConnectionSettings, options: Options, image: str, data_dir: Path) -> Mesh:
+def _mesh(
+    settings: ConnectionSettings,
+    options: Options,
+    observer: Observer,
+    data_dir: Path,
+    stack: ExitStack,
+) -> Mesh:
     agent = HTTPClient(settings)  # it reads no file yet
-    engine, folder, path = Engine(os.environ), Folder(data_dir), agent.endpoint.path
-    if not (path and engine.is_local):
+    engine, folder = stack.enter_context(closing(Engine(os.environ))), Folder(data_dir)
+    if not (agent.endpoint.path and engine.is_local):
         raise SyncError(
-            "-mesh needs the agent and the engine on this host, and -http-addr=unix:///PATH:"
-            " an application could read a token that its sidecar sends over the network"
+            "-mesh needs the agent and the engine on this host, and -http-addr=unix:///PATH"
         )
+    now = time.monotonic  # noqa: TID251
+    inspections, removals = ThreadPoolExecutor(MAX_REQUESTS), ThreadPoolExecutor(MAX_REQUESTS)
+    tracker = Tracker(engine, observer, partial(Engine, os.environ), inspections)
+    stack.callback(tracker.close)
+    for executor in (inspections, removals):
+        stack.enter_context(executor)
+    can_start = is_privileged(Path("/proc/self/status").read_text(errors="replace"))
     return Mesh(
-        Observer(engine, time.time),  # noqa: TID251
+        tracker,
+        ParentLink(data_dir.resolve(), now, can_start=can_start),
+        OldSidecars(partial(Engine, os.environ, WRITE_TIMEOUT), removals, folder.path / "token"),
         options,
         folder,
-        template=cache(partial(find_template, engine, image, Path(path), folder.path)),
-        connect=partial(Engine, os.environ, WRITE_TIMEOUT),
+        agent_socket=str(Path(agent.endpoint.path).absolute()),
+        home=cache(partial(find_home, engine, folder.path)),
         token=agent.credentials.token,
-        now=time.monotonic,  # noqa: TID251
+        now=now,
     )

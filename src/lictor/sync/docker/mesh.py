@@ -1,209 +1,222 @@
-"""Keeps one sidecar container for each labelled container.
+"""Tells the proxy's parent which containers are units, again and again.
 
 This part of the sync has a thread of its own, never calls the agent, and goes on without a token or
-its folder. So closing a port needs only the engine.
+its table file. So closing a port needs only the engine and the parent.
+
+Invariants
+    I1  Each message to the parent follows an answer of the engine. A message renews the hold on new
+        containers, which must lapse when the sync cannot see them.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Executor, Future
-from contextlib import closing, suppress
+from collections.abc import Callable, Mapping, Sequence, Set
+from contextlib import suppress
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from lictor import __version__
 from lictor.client.errors import BadConnectionSettings
 from lictor.connect.intentions.gaps import ALL, SYNC, Gap
+from lictor.connect.units.control import Desired, Status
 from lictor.connect.units.labels import MESH
 from lictor.sync.errors import DeadSocket, EngineError, Problem, SyncError
-from lictor.sync.term import Retries, log
+from lictor.sync.term import Retries
 
 from .containers import Container, Listing
-from .engine import Engine
-from .mesh_folder import Folder, no_image
-from .mesh_gaps import Gaps
-from .mesh_plan import DIGEST, OWNER, SUFFIX, Sidecars, Template, owner_of
-from .observer import Observer
+from .mesh_folder import Folder, Home
+from .mesh_gaps import Gaps, problems_of
+from .mesh_plan import SYNC_SERVICE, Plan, claimed_projects
+from .old_sidecars import OldSidecars, is_sidecar_of
 from .options import Options
+from .parent_link import NoParent, ParentLink
+from .tracker import Tracker
 
-INTERVAL: Final = 2.0
+RENEWAL: Final = 1.0
 RECHECK: Final = 0.2
-"""Seconds between two lists without an event, and until a second list after one."""
-BATCH_WINDOW: Final = 0.02
-RESTART_PAUSE: Final = 2.0
-"""Seconds between two starts of one sidecar with the same settings."""
+"""Seconds between two messages to the parent, and until the next after an event or a failure."""
+LIST_INTERVAL: Final = 3.0
+"""Seconds between two whole lists. While events arrive, a list waits for up to twice as long."""
+PARENT_START_TIME: Final = 5.0
+"""Seconds for which a missing parent is not reported."""
 
 
-class Status(NamedTuple):
-    """The result of the list that began ``at``. ``proxies`` has a container's name by proxy ID."""
+class MeshState(NamedTuple):
+    """The result of the round that began ``at``."""
 
     at: float
     owner: str
     proxies: Mapping[str, str]
+    """The name of each container that has an identity, by its proxy ID."""
     problems: list[Problem]
     gaps: Sequence[Gap] = ()
     is_closed: bool = False
-    """Whether the only ``gaps`` are containers of other projects."""
-
-
-class _Change(NamedTuple):
-    """For one sidecar: what to remove, and then what to create."""
-
-    old: Container | None
-    config: dict[str, Any] | None
+    """Whether the parent has answered, and the only ``gaps`` are containers of other projects."""
+    is_starting: bool = True
+    """Whether the parent has yet to answer, or to close a unit, and there is no gap so far."""
+    unserved: Set[str] = frozenset()
+    """The proxy IDs of the containers whose calls the proxy does not carry."""
 
 
 class Mesh:
-    """Starts and removes sidecars until they match the engine's list of containers.
+    """Keeps the parent's units equal to the engine's labelled containers.
 
-    ``connect`` gives another connection to the engine; ``now`` is a monotonic clock.
+    ``home`` finds out where the sync runs, and may raise SyncError. ``now`` is a monotonic clock.
     """
 
     def __init__(
         self,
-        observer: Observer,
+        tracker: Tracker,
+        parent: ParentLink,
+        old_sidecars: OldSidecars,
         options: Options,
         folder: Folder,
         *,
-        template: Callable[[], Template],
-        connect: Callable[[], Engine],
+        agent_socket: str,
+        home: Callable[[], Home],
         token: Callable[[], str],
         now: Callable[[], float],
     ) -> None:
-        self.observer, self._options, self._folder = observer, options, folder
-        self._template, self._connect, self._token, self._now = template, connect, token, now
-        self._table = folder.table()
-        self._images = folder.images()
-        self._gaps = Gaps(observer.engine, observer.wall)
-        self._folder_error = ""
-        self._pending: dict[str, Future[str]] = {}
-        self._attempts: dict[str, tuple[float, object]] = {}
-        """When each sidecar was last changed, and to what."""
-        self._errors: dict[str, str] = {}
-        self.status = Status(-inf, "", {}, [])
+        self.tracker, self._parent, self._old_sidecars = tracker, parent, old_sidecars
+        self._options, self._folder, self._agent_socket = options, folder, agent_socket
+        self._home, self._token, self._now = home, token, now
+        self._table, self._images = folder.table(), folder.images()
+        self._images_in_use = len(self._images)
+        self._claimed: Set[str] = frozenset()
+        self._labelled_starts: Set[tuple[str, ...]] = frozenset()
+        self._gaps, self._parent_retries = Gaps(), Retries("reach the proxy")
+        self._listed, self._parent_missing_since = -inf, inf
+        self.state = MeshState(-inf, "", {}, [])
         self.failure = ""
-        """Why the last list failed."""
+        """Why the engine could not be read in the last round."""
 
-    def run(self, stop: threading.Event, executor: Executor) -> None:
-        """Sync until ``stop`` is set. The sidecars stay. Raises DeadSocket."""
-        changed, retries = self.observer.changed, Retries("keep the sidecars")
-        while not stop.wait(BATCH_WINDOW):
-            delay = RECHECK if changed.is_set() else INTERVAL
+    def run(self, stop: threading.Event) -> None:
+        """Sync until ``stop`` is set. The units stay. Raises DeadSocket."""
+        changed, retries = self.tracker.changed, Retries("follow the mesh's containers")
+        while not stop.is_set():
+            has_event = changed.is_set()
             changed.clear()
             try:
-                self.sync(executor)
+                self.sync(has_event=has_event)
             except DeadSocket:
                 raise
             except SyncError as error:
-                self.failure, delay = str(error), min(retries.failed(error), RECHECK)
+                self.failure = str(error)
+                stop.wait(min(retries.failed(error), RECHECK))
             else:
                 self.failure = ""
                 retries.succeeded()
-            changed.wait(delay)
+                changed.wait(RECHECK if has_event or self.state.is_starting else RENEWAL)
 
-    def sync(self, executor: Executor) -> None:
-        """Compare once, and begin the changes. Raises SyncError."""
-        for name in [name for name, it in self._pending.items() if it.done()]:  # before the list
-            self._errors[name] = self._pending.pop(name).result()
-        changes, now = self._plan(), self._now()
-        self._write_folder()
-        self._attempts = {
-            name: it for name, it in self._attempts.items() if now < it[0] + RESTART_PAUSE
-        }
-        for name, change in changes.items():
-            if name in self._attempts and self._attempts[name][1] == change.config:
-                continue
-            if name in self._pending:
-                self._pending[name].add_done_callback(lambda _: self.observer.changed.set())
-            else:
-                self._attempts[name] = now, change.config
-                self._pending[name] = executor.submit(self._apply, name, change)
-
-    def _write_folder(self) -> None:
-        token, self._folder_error = None, ""
-        with suppress(BadConnectionSettings):  # the main thread reports it
-            token = self._token()
-        try:
-            self._folder.write(self._table, self._images, token)
-        except OSError as error:
-            self._folder_error = f"cannot write to -data-dir: {error}"
+    def sync(self, *, has_event: bool = False) -> None:
+        """Read the engine, and tell the parent. Raises SyncError."""
+        listed, self._listed = self._listed, -inf  # after a failure, events may have been lost
+        if listed > -inf:
+            self._round(is_whole=False)  # also before a whole list, during which the hold runs out
+        if self._now() >= listed + LIST_INTERVAL * (2 if has_event else 1):
+            self._round(is_whole=True)
+            self._forget_images()
+            listed = self._now()
+        self._listed = listed
 
     def dry_run(self) -> list[str]:
-        """What :meth:`sync` would do. Raises SyncError."""
-        return [f"{'start' if it.config else 'remove'} {name}" for name, it in self._plan().items()]
+        """What :meth:`sync` would ask of the parent. Raises SyncError."""
+        began, plan = self._now(), self._plan(is_whole=True)
+        gaps = [plan.gap(plan.containers[id_], cause) for id_, cause in plan.uninspected.items()]
+        self.state = MeshState(began, self._home().owner, {}, plan.problems, plan.gaps + gaps)
+        return [
+            f"mesh {unit.name or 'no service, only closed ports'} ({plan.containers[id_].name})"
+            for id_, unit in plan.units.items()
+        ]
 
-    def _plan(self) -> dict[str, _Change]:
-        began, engine, template = self._now(), self.observer.engine, self._template()
-        # The sidecars come first, so that the list has the container of each.
-        found = {it.name: it for it in engine.labelled(OWNER) if owner_of(it)}
-        listing = self.observer.listing(with_configs=True)
-        self._read_images(listing)
-        image = engine.image(template.image) or engine.image(template.image_name)
-        desired = Sidecars(
-            listing, self._images, self._options, self._table, {*self.status.problems}
-        )
-        configs, changes, problems = desired.configs(template), {}, desired.problems
-        current, foreign = {}, set()
-        for name in sorted(configs.keys() | found.keys()):
-            old, config = found.get(name), configs.get(name)
-            if old and owner_of(old) != template.owner:
-                foreign.add(name)
-                if config:
-                    problems.append(Problem(name, "this sidecar belongs to another sync"))
-            elif old and config and _is_current(old, config):
-                current[name] = old
-            elif not config:
-                changes[name] = _Change(old, None)
-            elif image:  # else an outdated sidecar is better than none
-                changes[name] = _Change(old, config | {"Image": image.id})
-        self._errors = {name: it for name, it in self._errors.items() if it and name in changes}
-        errors, gaps = self._errors, desired.gaps
-        if image is None:
-            gaps.append(Gap(SYNC, ALL, str(no_image(template.image_name))))
-            errors = dict.fromkeys(configs.keys() - current.keys(), gaps[-1].cause)
-        own = (it for it in listing.containers if it.id in desired.settings)
-        gaps += self._gaps.of(
-            (it for it in own if it.name + SUFFIX not in foreign), current, errors
-        )
-        is_closed = not gaps
-        gaps += self._gaps.unclaimed(it for it in desired.others if it.name + SUFFIX not in foreign)
-        failed = {name.removesuffix(SUFFIX): it for name, it in errors.items()}
-        problems += (Problem(it, failed[it]) for it in failed.keys() - {it.subject for it in gaps})
-        problems += [Problem(SYNC, self._folder_error)] if self._folder_error else []
-        names = {it.id: it.name for it in listing.containers}
-        proxies = {it.proxy_id: names[id_] for id_, it in desired.settings.items() if it.name}
-        self._table = desired.table
-        self.status = Status(began, template.owner, proxies, problems, gaps, is_closed)
-        return changes
-
-    def _read_images(self, listing: Listing) -> None:
-        """Learn the labels of new images. A stopped container keeps those of its image known."""
-        engine, known = self.observer.engine, len(self._images)
-        for each in listing.containers:
-            if MESH in each.own_labels and each.image_id not in self._images:
-                config = listing.configs.get(each.id)
-                with suppress(EngineError):  # its ports are closed all the same
-                    image = engine.image(each.image_id) or (config and engine.image(config.image))
-                    self._images |= {each.image_id: image.labels} if image else {}
-        if len(self._images) > known:
-            used = {it.image_id for it in engine.labelled(MESH)}
-            self._images = {id_: it for id_, it in self._images.items() if id_ in used}
-
-    def _apply(self, name: str, change: _Change) -> str:
-        """Remove and start the sidecar ``name``. Return the error's text; empty on success."""
+    def _round(self, *, is_whole: bool) -> None:
+        began, home = self._now(), self._home()
+        plan = self._plan(is_whole=is_whole)  # I1
+        self._table = plan.table
+        units = plan.units.items()
+        proxies = {unit.proxy_id: plan.containers[id_].name for id_, unit in units if unit.name}
+        state = MeshState(began, home.owner, proxies, plan.problems, plan.gaps)
         try:
-            with closing(self._connect()) as engine:
-                if change.old is not None:
-                    engine.remove(change.old.id)
-                if change.config is not None:
-                    engine.start(name, change.config)
-        except EngineError as error:
-            return f"its sidecar did not {'start' if change.config else 'go'}: {error}"
-        log.info("sidecar started" if change.config else "sidecar removed", container=name)
-        return ""
+            status = self._parent.exchange(
+                self._desired(plan, home), is_in_container=home.is_container
+            )
+        except NoParent as error:
+            state = self._without_parent(state, error)
+        else:
+            self._parent_missing_since = inf
+            self._parent_retries.succeeded()
+            state = self._with_status(state, plan, status)
+        try:
+            self._folder.write(self._table, self._images)
+        except OSError as error:
+            state.problems.append(Problem(SYNC, f"cannot write to -data-dir: {error}"))
+        self.state = state
 
+    def _desired(self, plan: Plan, home: Home) -> Desired:
+        token = None
+        with suppress(BadConnectionSettings):  # the main thread reports it
+            token = self._token()
+        return Desired(
+            version=__version__,
+            owner=home.owner,
+            agent_socket=self._agent_socket,
+            token=token,
+            units=plan.placed_units(home.owner),
+            table=plan.table,
+            outside=plan.processes(plan.outside),
+            foreign=plan.processes(plan.foreign),
+        )
 
-def _is_current(sidecar: Container, config: Mapping[str, Any]) -> bool:
-    is_same = (sidecar.labels or {}).get(DIGEST) == config["Labels"][DIGEST]
-    return is_same and sidecar.state in {"running", "paused"}
+    def _without_parent(self, state: MeshState, error: NoParent) -> MeshState:
+        self._parent_missing_since = min(self._parent_missing_since, state.at)
+        if self._now() < self._parent_missing_since + PARENT_START_TIME:
+            return state
+        self._parent_retries.failed(error)
+        return state._replace(gaps=[Gap(SYNC, ALL, str(error)), *state.gaps], is_starting=False)
+
+    def _with_status(self, state: MeshState, plan: Plan, status: Status) -> MeshState:
+        def has_sidecar(container: Container) -> bool:
+            return any(is_sidecar_of(other, container) for other in plan.containers.values())
+
+        claimed, foreign = self._gaps.of(plan, status, has_sidecar, now=self._now())
+        closed = [plan.containers[id_] for id_ in plan.units.keys() & status.closed]
+        sidecar_problems = self._old_sidecars.remove(self.tracker.engine, closed)
+        unserved = (unit for id_, unit in plan.units.items() if id_ not in status.serving)
+        is_closed = not (state.gaps or claimed)
+        return state._replace(
+            problems=[*state.problems, *problems_of(plan, status), *sidecar_problems],
+            gaps=[*state.gaps, *claimed, *foreign],
+            is_closed=is_closed,
+            is_starting=is_closed and len(closed) < len(plan.units) + len(plan.uninspected),
+            unserved={unit.proxy_id for unit in unserved if unit.name},
+        )
+
+    def _plan(self, *, is_whole: bool) -> Plan:
+        listing = self.tracker.listing(is_whole=is_whole)
+        labelled = [each for each in listing.containers if MESH in each.own_labels]
+        self._read_images(listing, labelled)
+        starts = {(each.id, *each.endpoints) for each in labelled if each.project}
+        if not self._options.project and starts and (is_whole or starts - self._labelled_starts):
+            self._claimed = claimed_projects(self.tracker.engine.labelled(SYNC_SERVICE))
+        self._labelled_starts = starts
+        reported = {*self.state.problems}
+        return Plan(listing, self._images, self._options, self._table, reported, self._claimed)
+
+    def _read_images(self, listing: Listing, labelled: Sequence[Container]) -> None:
+        """Learn the labels of new images."""
+        engine = self.tracker.engine
+        for container in labelled:
+            if container.image_id not in self._images:
+                config = listing.configs.get(container.id)
+                with suppress(EngineError):  # its ports are closed all the same
+                    image = engine.image(container.image_id)
+                    image = image or (engine.image(config.image) if config else None)
+                    self._images |= {container.image_id: image.labels} if image else {}
+
+    def _forget_images(self) -> None:
+        """Keep the labels of only those images that a container uses, even a stopped one."""
+        if len(self._images) > self._images_in_use:
+            used = {each.image_id for each in self.tracker.engine.labelled(MESH)}
+            self._images = {id_: labels for id_, labels in self._images.items() if id_ in used}
+            self._images_in_use = len(self._images)

@@ -1,82 +1,69 @@
-"""Finds the labelled containers whose ports no sidecar has closed."""
+"""What the parent's answer means for each container: a gap, a problem or neither. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator
+from typing import Final
 
-from lictor.connect.intentions.gaps import Gap
-from lictor.connect.units.model import CLOSED, LOG_TIME
-from lictor.shell import command_line
+from lictor.connect.intentions.gaps import SYNC, Gap
+from lictor.connect.units.control import Status
+from lictor.sync.errors import Problem
 
 from .containers import Container
-from .engine import Engine
-from .mesh_plan import SUFFIX, gap_of
+from .mesh_plan import Plan
 
+EXIT_TIME: Final = 1.5
+"""Seconds before an open unit is reported. A container that has just exited cannot be entered."""
 CLOSE_TIME: Final = 8.0
-"""Seconds that a sidecar has to close a container's ports, before they are reported as open."""
-
-
-class _Open(NamedTuple):
-    since: float
-    cause: str = ""
+"""Seconds that another Lictor has to close a container's ports."""
 
 
 class Gaps:
-    """Finds the containers whose ports are still open, by reading their sidecars' logs.
+    """Finds the labelled containers whose ports have stayed open."""
 
-    ``wall`` gives the seconds since the Unix epoch.
-    """
-
-    def __init__(self, engine: Engine, wall: Callable[[], float]) -> None:
-        self._engine, self._wall = engine, wall
-        self._states: dict[tuple[str, ...], _Open | None] = {}
-        """For each start of a container, since when and why it is open; ``None`` once closed."""
-        self._unclaimed_since: dict[str, float] = {}
+    def __init__(self) -> None:
+        self._open_since: dict[tuple[str, ...], float] = {}
+        """By the container's ID and endpoints, so that each start has its own time."""
 
     def of(
-        self,
-        containers: Iterable[Container],
-        sidecars: Mapping[str, Container],
-        errors: Mapping[str, str],
-    ) -> list[Gap]:
-        """Report each of ``containers`` whose sidecar has failed to close its ports in time.
+        self, plan: Plan, status: Status, has_sidecar: Callable[[Container], bool], *, now: float
+    ) -> tuple[list[Gap], list[Gap]]:
+        """The gaps of this sync's containers, and of those that it leaves to another Lictor."""
+        open_since: dict[tuple[str, ...], float] = {}
 
-        ``sidecars`` has the running sidecars, and ``errors`` the reasons why others did not start.
-        The keys of both are the sidecars' names.
-        """
-        now, gaps, states = self._wall(), [], {}
-        for each in containers:
-            name, start = each.name + SUFFIX, (each.id, *each.endpoints)
-            state = states[start] = self._states.get(start, _Open(now))
-            output = self._output(sidecars[name], now) if state and name in sidecars else ""
-            if state is None or CLOSED in output:
-                states[start] = None
-                continue
-            cause = errors.get(name) or output.strip().rpartition("\n")[2][:300] or state.cause
-            states[start] = _Open(state.since, cause)
-            if cause or now > state.since + CLOSE_TIME:
-                logs = command_line("docker logs {}", name)
-                unseen = f"its sidecar has not closed the ports: see `{logs}`"
-                ended = "its sidecar keeps ending: check that the sidecars' image is Lictor's"
-                gaps.append(gap_of(each, cause or (unseen if name in sidecars else ended)))
-        self._states = states
-        return gaps
+        def is_overdue(container: Container, grace: float) -> bool:
+            if container.id in status.closed:
+                return False
+            start = container.id, *container.endpoints
+            open_since[start] = self._open_since.get(start, now)
+            return now > open_since[start] + grace
 
-    def unclaimed(self, containers: Iterable[Container]) -> list[Gap]:
-        """Report the ``containers`` of other projects to which no sync has given a sidecar."""
-        now, listed = self._wall(), {it.id: it for it in containers}
-        since = self._unclaimed_since = {it: self._unclaimed_since.get(it, now) for it in listed}
-        cause = "it is outside this sync's project, and no other sync has given it a sidecar"
-        return [gap_of(listed[id_], cause) for id_, at in since.items() if now > at + CLOSE_TIME]
+        causes = dict.fromkeys(plan.units, "the proxy has not closed its ports")
+        causes |= {id_: error for id_, error in status.errors.items() if id_ in causes}
+        claimed = [
+            plan.gap(plan.containers[id_], cause)
+            for id_, cause in (causes | plan.uninspected).items()
+            if is_overdue(plan.containers[id_], EXIT_TIME)
+        ]
+        cause = "it is left to the Lictor of its own project, and none has closed its ports"
+        foreign = [
+            plan.gap(container, cause)
+            for container in plan.foreign
+            if is_overdue(container, CLOSE_TIME) and not has_sidecar(container)
+        ]
+        self._open_since = open_since
+        return claimed, foreign
 
-    def _output(self, sidecar: Container, now: float) -> str:
-        """Read a sidecar's log; return :data:`CLOSED` instead if Docker keeps no log for it.
 
-        That line is also returned for a sidecar older than twice :data:`LOG_TIME`, because a
-        sidecar that lives so long must have closed the ports.
-        """
-        if now > sidecar.created + 2 * LOG_TIME:
-            return CLOSED
-        log = self._engine.log(sidecar.id)
-        return CLOSED if log is None else log
+def problems_of(plan: Plan, status: Status) -> Iterator[Problem]:
+    """What fails although the ports are closed."""
+    yield from (Problem(SYNC, problem) for problem in status.problems)
+    for id_ in plan.units.keys() & status.closed & status.errors.keys():
+        yield Problem(plan.containers[id_].name, status.errors[id_])
+    for container in plan.unreachable():
+        if container.id in status.closed:
+            yield Problem(
+                container.name,
+                "it belongs to another project's mesh, so calls between it and this mesh fail:"
+                " run one Lictor for the whole host, with deploy/host.yml",
+            )

@@ -1,4 +1,4 @@
-"""The sidecar that a container's labels ask for. Pure. Functions raise Unusable."""
+"""The unit that a container's labels ask for. Pure. Functions raise Unusable."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ _COMPOSE: Final = ("com.docker.compose.service", "com.docker.compose.config-hash
 
 
 def shared_network(container: Container) -> str:
-    """Why a container in a shared network gets no sidecar: its rules would apply to others."""
-    mode = container.host_config.network_mode
-    if mode == "host" or "host" in container.networks:
+    """Why a container in a shared network is no unit: its rules would apply to others."""
+    if container.is_in_host_network:
         return "a container in the host's network cannot be in the mesh"
-    if mode.startswith("container:"):
+    if container.shares_network:
         return f"it shares another container's network: give {MESH} to that one"
     return ""
 
@@ -43,7 +42,7 @@ def as_created(container: Container, image: Mapping[str, str]) -> Container:
     return container
 
 
-def own_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]:
+def chosen_labels(container: Container, image: Mapping[str, str]) -> dict[str, str]:
     """The ``lictor.*`` labels, with the default name. A label of the ``image`` grants nothing."""
     given = container.labels or {}
     chosen = {key for key, value in given.items() if image.get(key) != value}
@@ -73,14 +72,15 @@ def _exposed_ports(config: Config) -> list[Port]:
     return sorted(it for it in ports if it.protocol == "tcp")
 
 
-def settings_of(
-    container: Container, config: Config, own: Mapping[str, str], host_address: str
+def unit_of(
+    container: Container, config: Config, chosen: Mapping[str, str], host_address: str, scope: str
 ) -> Unit:
-    """The settings of the sidecar of ``container``. ``own`` is from :func:`own_labels`."""
-    public, for_host = public_ports(published_ports(container), own), _loopback_ports(container)
+    """The unit of ``container``. ``chosen`` is from :func:`chosen_labels`."""
+    public, for_host = public_ports(published_ports(container), chosen), _loopback_ports(container)
     wide = {*published_ports(container)} - {*map(Port, for_host)}
     is_job, address = container.compose("oneoff") == "True", container.addresses[0][1]
-    asked = requested(own, _exposed_ports(config), public, published=wide, is_job=is_job)
+    exposed = _exposed_ports(config)
+    asked = requested(chosen, exposed, public, published=wide, is_job=is_job, scope=scope)
     return replace(
         asked,
         container=container.id,
@@ -89,21 +89,21 @@ def settings_of(
         interfaces=tuple(container.interfaces),
         networks=tuple(sorted({network for network, _ in container.addresses})),
         address=address,
-        advertised=_published_sidecar(container, host_address) or (address, SIDECAR_PORT),
+        advertised=_published_proxy(container, host_address) or (address, SIDECAR_PORT),
     )
 
 
-def member_of(container: Container, config: Config, own: Unit) -> Member:
-    """What the callers of a container with the settings ``own`` must know."""
+def member_of(container: Container, config: Config, unit: Unit) -> Member:
+    """What the callers of a container with ``unit`` must know."""
     exposed = (it.number for it in _exposed_ports(config))
-    found = member(own, exposed, tuple(container.addresses))
+    found = member(unit, exposed, tuple(container.addresses))
     return replace(found, is_balanced=labels.boolean(container.own_labels, BALANCE))
 
 
-def _published_sidecar(container: Container, host_address: str) -> tuple[str, int] | None:
+def _published_proxy(container: Container, host_address: str) -> tuple[str, int] | None:
     found = [it for it in container.ports or () if it.port == Port(SIDECAR_PORT) and it.public_port]
     if not found:
         return None
-    first = min(found, key=lambda it: (":" in it.ip, it.ip, it.public_port))
+    first = min(found, key=lambda binding: (":" in binding.ip, binding.ip, binding.public_port))
     is_any = not first.ip or ip_address(first.ip).is_unspecified
     return host_address if is_any else first.ip, first.public_port

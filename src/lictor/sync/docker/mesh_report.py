@@ -1,6 +1,6 @@
-"""Tells the agent that the sidecars are kept, and removes the instances of those that are gone.
+"""Tells the agent how the mesh is doing, and removes the instances of containers that are gone.
 
-A sidecar registers itself, so traffic does not depend on the sync.
+The proxy registers the instances, so traffic does not depend on the sync.
 """
 
 from __future__ import annotations
@@ -15,19 +15,18 @@ from lictor.connect.intentions.gaps import ALL, SYNC, Gap
 from lictor.connect.records import DOCKER_MESH_SERVICE
 from lictor.connect.units.labels import PUBLIC
 from lictor.connect.units.model import DROPPED_UDP
-from lictor.shell import command_line
 from lictor.sync.errors import Problem
 
 from .instances import CONTAINER_ID
-from .mesh import Mesh, Status
-from .mesh_plan import OWNER, SUFFIX
+from .mesh import Mesh, MeshState
+from .mesh_plan import OWNER
 from .plan import AgentState
 
 TTL: Final = 12.0
 """Seconds. The catalog then shows within 15 s that the sync has stopped."""
 MAX_PROBLEMS: Final = 20
 START_TIME: Final = 10.0
-"""Seconds that a sidecar has to register."""
+"""Seconds that the proxy has to serve and register a container."""
 
 
 class ProblemCheck:
@@ -43,7 +42,8 @@ class ProblemCheck:
         self, client: Client, id_: str, problems: list[Problem], *, is_registered: bool
     ) -> None:
         """Renew the check, and register it if it has changed. Raises AgentError."""
-        lines = "\n".join(" ".join(f"{it}: {why}".split()) for it, why in problems[:MAX_PROBLEMS])
+        texts = (f"{subject}: {reason}" for subject, reason in problems[:MAX_PROBLEMS])
+        lines = "\n".join(" ".join(text.split()) for text in texts)
         health: Literal["warning", "passing"] = "warning" if lines else "passing"
         sent = client.http.credentials.token(), lines
         if not is_registered or (id_, sent) != (self.id, self._sent):
@@ -60,27 +60,28 @@ class MeshReport:
     def __init__(self, client: Client, mesh: Mesh, now: Callable[[], float]) -> None:
         self._client, self.mesh, self._now = client, mesh, now
         self._missing_since: dict[str, float] = {}
-        self._check = ProblemCheck(DOCKER_MESH_SERVICE, "Containers get sidecars")
+        self._is_starting = True
+        self._check = ProblemCheck(DOCKER_MESH_SERVICE, "Containers join the mesh")
 
     def gaps(self) -> list[Gap]:
         """Where a label has no effect now."""
         failure = self._failure()
-        return [Gap(SYNC, ALL, failure)] if failure else list(self.mesh.status.gaps)
+        return [Gap(SYNC, ALL, failure)] if failure else list(self.mesh.state.gaps)
 
     def is_closed(self) -> bool:
         """Whether every label that this sync is responsible for has its effect."""
-        return self.mesh.status.is_closed and not self._failure()
+        return self.mesh.state.is_closed and not self._failure()
 
     def is_starting(self) -> bool:
-        """Whether a sidecar had not registered at the last :meth:`send`."""
-        return bool(self._missing_since)
+        """Whether a container was not yet served and registered at the last :meth:`send`."""
+        return self._is_starting
 
     def _failure(self) -> str:
-        is_late = self._now() > self.mesh.status.at + TTL
+        is_late = self._now() > self.mesh.state.at + TTL
         return self.mesh.failure or ("the engine has not listed its containers" if is_late else "")
 
     def stop(self) -> None:
-        """Report at once that containers get no sidecars any more."""
+        """Report at once that new containers no longer join the mesh."""
         if self._check.id:
             with suppress(AgentError):  # the check then expires
                 self._client.agent.update_check(self._check.id, "critical", output="Stopped.")
@@ -88,41 +89,44 @@ class MeshReport:
     def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
         """Report and return all problems, and remove obsolete instances. Raises AgentError.
 
-        ``agent`` must have been read before the mesh's status.
+        ``agent`` must have been read before the mesh's state.
 
         ``others`` are the problems outside the mesh, where a misspelled label leaves a container.
         """
-        status, now = self.mesh.status, self._now()
-        missing = status.proxies.keys() - agent.services.keys()
-        self._missing_since = {it: self._missing_since.get(it, now) for it in missing}
-        late = {status.proxies[it] for it in missing if now > self._missing_since[it] + START_TIME}
-        problems = others + status.problems
-        for name in late - {it.subject for it in status.gaps}:
-            logs = command_line("docker logs {}", name + SUFFIX)
-            problems.append(Problem(name, f"its sidecar has not registered: see `{logs}`"))
-        for it in (agent.services[id_] for id_ in status.proxies.keys() - missing):
-            if ports := it.meta.get(DROPPED_UDP):
+        state, now = self.mesh.state, self._now()
+        registered = state.proxies.keys() & agent.services.keys()
+        missing = state.proxies.keys() - registered | state.unserved
+        self._missing_since = {id_: self._missing_since.get(id_, now) for id_ in missing}
+        self._is_starting = state.is_starting or bool(missing)
+        problems = others + state.problems
+        explained = {gap.subject for gap in state.gaps}
+        for id_, since in self._missing_since.items():
+            if now > since + START_TIME and explained.isdisjoint({SYNC, state.proxies[id_]}):
+                lack = "does not serve" if id_ in state.unserved else "has not registered"
+                problems.append(Problem(state.proxies[id_], f"the proxy {lack} it: read its log"))
+        for service in (agent.services[id_] for id_ in registered):
+            if ports := service.meta.get(DROPPED_UDP):
                 reason = f"UDP to it is dropped: to open it to all, add {ports} to {PUBLIC}"
-                problems.append(Problem(it.container, reason))
-        problems = [*(Problem(it.subject, it.reason) for it in self.gaps()), *sorted(problems)]
+                problems.append(Problem(service.container, reason))
+        problems = [*(Problem(gap.subject, gap.reason) for gap in self.gaps()), *sorted(problems)]
         try:
             if not self._failure():
-                for id_ in self._obsolete(agent, status):
+                for id_ in self._obsolete(agent, state):
                     self._client.agent.deregister(id_)
-            self._update_check(agent, status.owner, problems)
+            self._update_check(agent, state.owner, problems)
         except PermissionDenied as error:
             problems.append(Problem(DOCKER_MESH_SERVICE, f"the agent refused: {error.body}"))
         return problems
 
-    def _obsolete(self, agent: AgentState, status: Status) -> Iterator[str]:
-        for it in agent.services.values():
-            is_own = it.meta.get(OWNER) == status.owner and CONTAINER_ID in it.meta
-            if is_own and status.proxies.keys().isdisjoint({it.id, f"{it.id}-sidecar-proxy"}):
-                yield it.id
+    def _obsolete(self, agent: AgentState, state: MeshState) -> Iterator[str]:
+        for id_, service in agent.services.items():
+            is_unit = service.meta.get(OWNER) == state.owner and CONTAINER_ID in service.meta
+            if is_unit and state.proxies.keys().isdisjoint({id_, f"{id_}-sidecar-proxy"}):
+                yield id_
         # The instance without a suffix stays only while another sync reports through it.
         first = agent.checks.get(DOCKER_MESH_SERVICE)
-        was_own = self._check.id == DOCKER_MESH_SERVICE
-        if first and (was_own or first.status == "critical"):
+        was_used = self._check.id == DOCKER_MESH_SERVICE
+        if first and (was_used or first.status == "critical"):
             yield DOCKER_MESH_SERVICE
 
     def _update_check(self, agent: AgentState, owner: str, problems: list[Problem]) -> None:

@@ -13,7 +13,6 @@ from lictor.sync.term import Retries
 
 from .containers import Config, Listing
 from .engine import Engine, Event
-from .mesh_plan import OWNER, SUFFIX
 from .registrator import VARIABLE
 
 REPLAY: Final = 3600.0
@@ -36,14 +35,20 @@ class Observer:
         self._failures: dict[str, tuple[float, str]] = {}
         """When and why the inspection of a container failed."""
 
-    def follow(self, engine: Engine, stop: threading.Event) -> None:
-        """Receive events through a second connection, ``engine``, until ``stop`` is set."""
+    def follow(
+        self, engine: Engine, stop: threading.Event, *receivers: Callable[[Event], None]
+    ) -> None:
+        """Receive events through a second connection, ``engine``, until ``stop`` is set.
+
+        The ``receivers`` get each event too.
+        """
         retries = Retries("follow Docker's events")
         while not stop.is_set():
             try:
                 for event in engine.events(since=self.wall() - REPLAY):
                     retries.succeeded()
-                    self.receive(event)
+                    for receive in (self.receive, *receivers):
+                        receive(event)
             except SyncError as error:
                 retries.failed(error)
             stop.wait(1)
@@ -52,9 +57,6 @@ class Observer:
     def receive(self, event: Event) -> None:
         """Hurry the next list, and record a signal: no list shows that a stop has begun."""
         attributes = event.actor.attributes or {}
-        name = attributes.get("name", "")
-        if event.action == "start" and OWNER in attributes and name.endswith(SUFFIX):
-            return  # a list can cost the engine 15 ms for each container
         with self._lock:
             if event.action == "kill":
                 signal = attributes.get("signal", "")
@@ -62,6 +64,11 @@ class Observer:
             elif event.action in {"start", "destroy"}:
                 self._signals.pop(event.actor.id, None)
         self.changed.set()
+
+    def signals(self) -> dict[str, dict[str, float]]:
+        """When each container last got each signal, by its ID. Any thread may call this."""
+        with self._lock:
+            return {id_: dict(sent) for id_, sent in self._signals.items()}
 
     def listing(self, *, with_configs: bool) -> Listing:
         """The containers now. Raises EngineError."""
@@ -71,12 +78,13 @@ class Observer:
             self._failures.clear()  # they were not the containers' fault
             raise
         running, wall = {each.id for each in containers}, self.wall()
-        self._configs = {id_: it for id_, it in self._configs.items() if id_ in running}
+        self._configs = {id_: config for id_, config in self._configs.items() if id_ in running}
         self._failures = {
-            id_: it for id_, it in self._failures.items() if abs(wall - it[0]) < INSPECT_RETRY
+            id_: (at, reason)
+            for id_, (at, reason) in self._failures.items()
+            if abs(wall - at) < INSPECT_RETRY
         }
-        with self._lock:
-            signals = {id_: dict(it) for id_, it in self._signals.items()}
+        signals = self.signals()
         unread = running - self._configs.keys() if with_configs else set()
         stopping = set()
         for id_ in sorted((unread | (running & signals.keys())) - self._failures.keys()):
@@ -92,8 +100,7 @@ class Observer:
             if with_configs:
                 variables = list(filter(VARIABLE.match, details.config.env or ()))
                 self._configs[id_] = replace(details.config, env=variables)
-            sent = signals.get(id_, {}).items()
-            if any(details.is_stopped_by(it, sent_at=at, wall=wall) for it, at in sent):
+            if details.is_stopped_by_any(signals.get(id_, {}), wall=wall):
                 stopping.add(id_)
         self._forget({id_: signals[id_] for id_ in signals.keys() - {*stopping, *self._failures}})
         errors = {id_: reason for id_, (_, reason) in self._failures.items()}

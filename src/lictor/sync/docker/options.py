@@ -25,6 +25,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     critical_after: float = CRITICAL_AFTER
     project: str = ""
     mesh: bool = False
+    project_names: bool = False
 
     def __post_init__(self) -> None:
         if not 10 <= self.critical_after <= 86_400:
@@ -44,6 +45,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return True
         project = container.project
         return project == self.project or (not project and self.network in container.networks)
+
+    def scope(self, container: Container) -> str:
+        """The project whose name ends the names of the container's services; empty if none does."""
+        return container.project if self.project_names else ""
 
     @property
     def sync_id(self) -> str:

@@ -50,12 +50,12 @@ def plan(
 ) -> tuple[list[Step], list[Problem]]:
     """A step for each instance, the most urgent first. The last plan had ``reported``."""
     sync_id = options.sync_id
-    own = {id_: it for id_, it in agent.services.items() if it.meta.get(SYNC) == sync_id}
+    synced = {id_ for id_, service in agent.services.items() if service.meta.get(SYNC) == sync_id}
     registered = {each.meta.get(CONTAINER_ID, "") for each in agent.services.values()}
     desired = Desired(listing, options, agent.address, registered, set(reported))
     steps = [Step("remove", Instance(it)) for it in _obsolete(listing, agent, desired, options)]
     for id_, instance in desired.instances.items():
-        if id_ in own:
+        if id_ in synced:
             steps.append(Step(_verb(instance, agent), instance))
         elif id_ in agent.services or any(it["CheckID"] in agent.checks for it in instance.checks):
             reason = f"another program has registered the ID {id_}"

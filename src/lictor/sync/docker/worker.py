@@ -108,15 +108,16 @@ class Worker:
         names = [("service", step.instance.service.name) for step in steps]
         changes = []
         for step, is_allowed in zip(steps, allowed(self._client, "write", names), strict=True):
-            it = step.instance.service
+            service = step.instance.service
             if is_allowed:
-                address = authority(it.address, it.port)
-                changes.append(f"{step.verb} {it.name} {address} ({it.container})")
+                address = authority(service.address, service.port)
+                changes.append(f"{step.verb} {service.name} {address} ({service.container})")
             else:
-                problems.append(Problem(it.container, f"the token may not write {it.name}"))
+                reason = f"the token may not write {service.name}"
+                problems.append(Problem(service.container, reason))
         if self._mesh is not None:
             changes += self._mesh.mesh.dry_run()
-            problems += self._mesh.mesh.status.problems
+            problems += self._mesh.mesh.state.problems
             problems += (Problem(it.subject, it.reason) for it in self._mesh.gaps())
         return report(changes, problems)
 
@@ -146,11 +147,11 @@ class Worker:
         if token != self._token:  # the agent needs the new one to write each instance's health
             self._token, self._renewals, self._refusals = token, {}, {}
         verbs = {step.instance.service.id: step.verb for step in steps}
-        self._renewals = {id_: it for id_, it in self._renewals.items() if id_ in verbs}
+        self._renewals = {id_: due for id_, due in self._renewals.items() if id_ in verbs}
         self._refusals = {
-            (verb, id_): it
-            for (verb, id_), it in self._refusals.items()
-            if verbs.get(id_) == verb and it[0] > began
+            (verb, id_): (retry_at, problem)
+            for (verb, id_), (retry_at, problem) in self._refusals.items()
+            if verbs.get(id_) == verb and retry_at > began
         }
         for step in steps:
             if step.verb != "renew":
@@ -161,7 +162,7 @@ class Worker:
                 break
             self._attempt(step)
         self._reporter.update([*problems, *(problem for _, problem in self._refusals.values())])
-        synced = (it for id_, it in verbs.items() if (it, id_) not in self._refusals)
+        synced = (verb for id_, verb in verbs.items() if (verb, id_) not in self._refusals)
         self.health.metrics.instances.set(sum(verb != "remove" for verb in synced))
 
     def _due(self, step: Step) -> float:
