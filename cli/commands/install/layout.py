@@ -30,6 +30,7 @@ SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")
 OPERATOR: Final = Path(operator_access.DIRECTORY)
 MANAGEMENT_TOKEN: Final = OPERATOR / operator_access.MANAGEMENT_FILE
 METRICS_TOKEN: Final = OPERATOR / "metrics.token"
+SYNC_SETTINGS: Final = OPERATOR / "sync-docker.env"
 INIT_DIRECTORY: Final = OPERATOR / "init"
 """Exists only until ``-new-cluster`` has finished."""
 RESTORED: Final = OPERATOR / "restored.sha256"
@@ -39,6 +40,8 @@ UNITS: Final = Path("/etc/systemd/system")
 AGENT_UNIT: Final = "lictor.service"
 DNS_UNIT: Final = "lictor-dns.service"
 NAMES_UNIT: Final = "lictor-wait-names.service"
+SYNC_UNIT: Final = "lictor-sync-docker.service"
+SYNC_PROXY_UNIT: Final = "lictor-sync-proxy.service"
 DNS_LINK: Final = "lictor-dns"
 RESOLVED_UNIT: Final = "systemd-resolved.service"
 RESOLV_CONF: Final = Path("/etc/resolv.conf")

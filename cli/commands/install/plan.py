@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Final
 
 from lictor.cli.commands.init.inventory import LOOPBACK
 from lictor.client.http.settings import DEFAULT_ADDRESS
@@ -37,6 +38,11 @@ from .facts import Facts, Request
 from .layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, NAMES_UNIT, SNAPSHOTS, UNITS, USER
 from .rules import Source, first_server
 
+_MESH_FLAG: Final = re.compile(
+    rb"""^\s*OPTIONS=(.*[\s"'])?--?mesh(=(1|t|T|true|True|TRUE))?([\s"']|$)""", re.MULTILINE
+)
+"""The same test as the condition of the unit ``lictor-sync-proxy``."""
+
 
 def plan_install(
     request: Request, facts: Facts, source: Source, config: AgentConfig
@@ -61,7 +67,7 @@ def plan_install(
     changes += _agent_directories(facts, config)
     units = list(_units(facts, config))
     changes += units
-    if units or any(facts.unit(it).needs_reload for it in (AGENT_UNIT, DNS_UNIT)):
+    if units or any(facts.unit(it).needs_reload for it in (AGENT_UNIT, DNS_UNIT, layout.SYNC_UNIT)):
         changes.append(systemctl("daemon-reload"))
     if is_new:
         changes.append(Bootstrap(facts.data_dir))
@@ -72,7 +78,7 @@ def plan_install(
         changes += _activation(facts, DNS_UNIT, restart=is_changed)
         if not (facts.unit(NAMES_UNIT).is_enabled or facts.unit(NAMES_UNIT).is_masked):
             changes.append(systemctl("enable", NAMES_UNIT))
-    return changes
+    return [*changes, *_sync_restart(facts, units)]
 
 
 def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> list[Change]:
@@ -289,3 +295,13 @@ def _activation(facts: Facts, name: str, *, restart: bool) -> Iterator[Change]:
         yield systemctl("enable", name)
     if restart or not facts.unit(name).is_active:
         yield Start(name)
+
+
+def _sync_restart(facts: Facts, units: Sequence[Change]) -> Iterator[Change]:
+    """Restart a Docker sync that runs under a former unit, or without the proxy that it needs."""
+    is_changed = any(isinstance(it, Write) and it.path.name == layout.SYNC_UNIT for it in units)
+    has_mesh = _MESH_FLAG.search(facts.files.get(layout.SYNC_SETTINGS, b"")) is not None
+    proxy = facts.unit(layout.SYNC_PROXY_UNIT)
+    lacks_proxy = has_mesh and not (proxy.is_active or proxy.is_masked)  # I1
+    if facts.unit(layout.SYNC_UNIT).is_active and (is_changed or lacks_proxy):
+        yield Start(layout.SYNC_UNIT)  # which starts the proxy, and ends no connection

@@ -53,6 +53,8 @@ def survey(folder: Path | None, consul: Replaced | None = None) -> Facts:
     private = (layout.OPERATOR, layout.INIT_DIRECTORY, layout.RUN_CONFIG)
     own = (*layout.SHARED_CONFIG, *private, data_dir, snapshots)
     units = (layout.AGENT_UNIT, layout.DNS_UNIT, layout.NAMES_UNIT, layout.RESOLVED_UNIT)
+    sync_units = (layout.SYNC_UNIT, layout.SYNC_PROXY_UNIT)
+    operator_files = (layout.MANAGEMENT_TOKEN, layout.RESTORED, layout.SYNC_SETTINGS)
     init = Directory(layout.INIT_DIRECTORY)
     inventory = init.inventory() if init.read(INVENTORY) else None
     credentials = read_credentials(str(data_dir), Path.read_bytes)
@@ -63,11 +65,11 @@ def survey(folder: Path | None, consul: Replaced | None = None) -> Facts:
         shipped_units=shipped_units(),
         users=_known(pwd.getpwnam),
         groups=_known(grp.getgrnam),
-        units={name: system.unit_state(name) for name in units},
+        units={name: system.unit_state(name) for name in (*units, *sync_units)},
         has_iproute2=shutil.which("ip", path=system.PATH) is not None,
         resolv_conf=b"".join(_contents([layout.RESOLV_CONF]).values()).decode(errors="replace"),
         directories={path: _entry(path) for path in own if path.exists()},
-        files=installed_files() | _contents([*present, layout.MANAGEMENT_TOKEN, layout.RESTORED]),
+        files=installed_files() | _contents([*present, *operator_files]),
         unreadable=list(_unreadable()),
         folder_files={path: origin.read_bytes() for path, origin in offered.items()},
         folder_data=own_data if data_dir == DATA and (own_data / "node-id").exists() else None,

@@ -1,7 +1,9 @@
 """The decisions of ``lictor install``. No test here applies a plan: see ``tests/soak/hosts``."""
 
 import os
+import re
 import socket
+import subprocess
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -170,6 +172,39 @@ def test_a_new_version_replaces_units_but_restarts_nothing():
     planned = plan(Request(), replace(installed(), shipped_units={AGENT_UNIT: "[Unit]"}))
     assert list(written(planned)) == [UNITS / AGENT_UNIT]
     assert planned[1:] == [changes.Run(("systemctl", "daemon-reload"))]
+
+
+def test_an_upgrade_writes_the_unit_of_the_proxy_and_restarts_a_running_docker_sync():
+    facts, sync, proxy = installed(), layout.SYNC_UNIT, layout.SYNC_PROXY_UNIT
+    del facts.files[UNITS / proxy]
+    facts.files[UNITS / sync] += b"# of a former release"
+    assert changes.Start(sync) not in plan(Request(), facts)
+    facts.units[sync] = RUNNING
+    planned = plan(Request(), facts)
+    assert written(planned).keys() == {UNITS / sync, UNITS / proxy}
+    assert planned[2:] == [changes.systemctl("daemon-reload"), changes.Start(sync)]
+    assert changes.Remove(UNITS / proxy) in plan_uninstall(installed().files)
+
+
+@pytest.mark.parametrize(
+    ("options", "has_mesh"),
+    [
+        *((it, True) for it in ("-mesh", "-all --mesh -listen=:1", "-mesh=true")),
+        *((it, False) for it in ("", "-all", "-mesh=false", "-project=my-mesh")),
+    ],
+)
+def test_the_proxy_of_the_docker_sync_runs_only_with_the_mesh(options, has_mesh):
+    unit = shipped_units()[layout.SYNC_PROXY_UNIT]
+    script = re.search(r"ExecCondition=/bin/sh -c '(.*)'", unit)[1].replace("$$", "$")
+    environment = {"OPTIONS": options, "PATH": os.defpath}
+    condition = subprocess.run(["/bin/sh", "-c", script], env=environment, check=False)
+    assert condition.returncode == (0 if has_mesh else 1)
+    facts = installed()
+    facts.units[layout.SYNC_UNIT] = RUNNING
+    facts.files[layout.SYNC_SETTINGS] = f'# OPTIONS=-mesh\nOPTIONS="{options}"\n'.encode()
+    assert plan(Request(), facts) == [changes.Start(layout.SYNC_UNIT)] * has_mesh
+    facts.units[layout.SYNC_PROXY_UNIT] = RUNNING
+    assert plan(Request(), facts) == []
 
 
 @pytest.mark.parametrize("request_", [NEW, Request()])
