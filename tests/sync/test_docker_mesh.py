@@ -1,8 +1,8 @@
-"""The sidecars that labels ask for, and what they learn. tests/containers has a real engine."""
+"""The units that labels ask for, and what the parent is told. tests/containers has an engine."""
 
 import socket
+import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from itertools import count
 from unittest.mock import Mock
 
 import msgspec
@@ -10,31 +10,26 @@ import pytest
 from support.fake_docker import container
 
 from lictor.client.errors import BadConnectionSettings
-from lictor.connect.ca.spiffe import ServiceIdentity
-from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.intentions.gaps import ALL, Gap
-from lictor.connect.proxycfg.neighbors import Neighbors
-from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Neighbor, Upstream
-from lictor.connect.units.model import CLOSED, Table
-from lictor.run.container.builtin_proxy import calls_unready_neighbor
-from lictor.run.container.instance import (
-    application_host,
-    gone_hosts,
-    listening_hosts_by_netlink,
-    neighbors_of,
-)
-from lictor.sync.docker.containers import Config, Container, Image, Listing
+from lictor.connect.units import control
+from lictor.connect.units.control import Desired, Status
+from lictor.connect.units.model import Table
+from lictor.sync.docker import mesh_report
+from lictor.sync.docker.containers import Config, Container, Details, Image, Listing
 from lictor.sync.docker.engine import Event
+from lictor.sync.docker.instances import CONTAINER_ID, Service
 from lictor.sync.docker.mesh import Mesh
-from lictor.sync.docker.mesh_folder import Folder
-from lictor.sync.docker.mesh_plan import OWNER, SUFFIX, Sidecars, Template
+from lictor.sync.docker.mesh_folder import Folder, Home, find_home
+from lictor.sync.docker.mesh_plan import OWNER, Plan
 from lictor.sync.docker.mesh_report import MeshReport
 from lictor.sync.docker.observer import Observer
+from lictor.sync.docker.old_sidecars import SUFFIX, OldSidecars
 from lictor.sync.docker.options import Options
+from lictor.sync.docker.parent_link import NoParent, ParentLink, advice, is_privileged
 from lictor.sync.docker.plan import AgentState, Check, plan
+from lictor.sync.docker.tracker import Tracker
 from lictor.sync.errors import EngineError
 
-TEMPLATE = Template("image", "/agent", "socket", "/sync", "lictor")
 TCP = {"mesh": "tcp"}
 
 
@@ -53,15 +48,18 @@ def app(
     return msgspec.convert(entry | {"NetworkSettings": {"Networks": networks}}, Container)
 
 
+def exposed(entry):
+    return {f"{binding.private_port}/tcp": {} for binding in entry.ports}
+
+
 def listing(containers):
-    ports = {it.id: {f"{each.private_port}/tcp": {} for each in it.ports} for it in containers}
-    configs = {id_: Config(image="app", exposed_ports=it) for id_, it in ports.items()}
-    return Listing(list(containers), configs, set(), {})
+    configs = {it.id: Config(image="app", exposed_ports=exposed(it)) for it in containers}
+    return Listing(list(containers), configs, set(), {}, dict.fromkeys(configs, 7))
 
 
 def desired(*containers, image=(), before=None, **flags):
     table = before.table if before else Table()
-    return Sidecars(listing(containers), {"": dict(image)}, Options(**flags), table, set())
+    return Plan(listing(containers), {"": dict(image)}, Options(**flags), table, set())
 
 
 @pytest.mark.parametrize(
@@ -78,9 +76,9 @@ def desired(*containers, image=(), before=None, **flags):
 )
 def test_the_port_is_the_only_exposed_one(labels, ports, port, public, problems):
     found = desired(app("web-1", TCP | labels, ports=ports))
-    (it,) = found.settings.values()
-    assert (it.name, it.port, [number for number, _ in it.public]) == ("web", port, public)
-    assert it.advertised == (("", 3000) if 21000 in ports else ("10.0.97.2", 21000))
+    (unit,) = found.units.values()
+    assert (unit.name, unit.port, [number for number, _ in unit.public]) == ("web", port, public)
+    assert unit.advertised == (("", 3000) if 21000 in ports else ("10.0.97.2", 21000))
     assert len(found.problems) == problems
 
 
@@ -100,7 +98,7 @@ def test_the_port_is_the_only_exposed_one(labels, ports, port, public, problems)
 )
 def test_an_invalid_label_closes_the_ports_and_gives_no_identity(labels):
     found = desired(app("web-1", TCP | labels))
-    assert [(it.name, it.public) for it in found.settings.values()] == [("", ())]
+    assert [(it.name, it.public) for it in found.units.values()] == [("", ())]
     assert (len(found.problems), found.table) == (1, Table())
 
 
@@ -108,15 +106,15 @@ def test_an_invalid_label_closes_the_ports_and_gives_no_identity(labels):
 def test_an_image_grants_itself_nothing(label):
     key, value = label.split("=")
     found = desired(app("web-1", TCP | {key: value}), image={f"lictor.{key}": value})
-    assert [(it.name, it.public) for it in found.settings.values()] == [("", ())]
+    assert [(it.name, it.public) for it in found.units.values()] == [("", ())]
     found = desired(app("web-1", by_compose=False), image={"com.docker.compose.service": "web"})
-    assert [it.name for it in found.settings.values()] == ["web-1"]
+    assert [it.name for it in found.units.values()] == ["web-1"]
 
 
 @pytest.mark.parametrize("mode", ["host", "container:other"])
 def test_a_shared_network_gets_no_rules(mode):
     found = desired(app("web-1", HostConfig={"NetworkMode": mode}))
-    assert (found.settings, [it.service for it in found.gaps]) == ({}, ["web"])
+    assert (found.units, [it.service for it in found.gaps]) == ({}, ["web"])
 
 
 @pytest.mark.parametrize("by_compose", [False, True])
@@ -124,7 +122,7 @@ def test_a_project_that_only_the_image_names_keeps_no_container_out(by_compose):
     web = app("web-1", project="blog", by_compose=by_compose)
     image = {key: it for key, it in web.labels.items() if "compose" in key}
     found = desired(web, image=image, project="shop", network="a")
-    assert [it.name for it in found.settings.values()] == ["web-1"]
+    assert [it.name for it in found.units.values()] == ["web-1"]
 
 
 @pytest.mark.parametrize(
@@ -151,15 +149,15 @@ def test_the_label_is_a_problem_without_the_flag(mesh, problems):
 def test_two_projects_do_not_share_a_default_name():
     ours, theirs = app("db-1"), app("db-2", at="b:2", project="blog")
     found = desired(ours, theirs, before=desired(ours))
-    assert [it.name for it in found.settings.values()] == ["db", ""]
-    assert list(desired(ours, theirs, project="blog").settings) == [theirs.id]
+    assert [it.name for it in found.units.values()] == ["db", ""]
+    assert list(desired(ours, theirs, project="blog").units) == [theirs.id]
 
 
 @pytest.mark.parametrize("project", ["", "blog"])
 def test_a_container_that_names_a_service_ousts_none_of_it(project):
     ours, joining = app("db-1"), app("new-1", TCP | {"service": "db"}, at="a:3", project=project)
     found = desired(ours, joining, before=desired(ours) if project else None)
-    assert [it.name for it in found.settings.values()] == ["db", "db"]
+    assert [it.name for it in found.units.values()] == ["db", "db"]
 
 
 def test_an_old_address_leads_to_its_service_until_it_is_taken():
@@ -176,41 +174,6 @@ def test_an_old_address_leads_to_its_service_until_it_is_taken():
     job = app("job-1", {}, ports={})
     moved = desired(new, job, before=moved)
     assert (at_old(new, job), at_old(new)) == ([], ["db"])
-
-
-@pytest.mark.parametrize(
-    ("ports", "successors", "instances", "is_refused"),
-    [
-        ([80], [], 0, True),
-        ([80], [], 1, False),
-        ([80, 81], [], 1, True),
-        ([], [], 0, True),
-        ([80], [app("db-1")], 0, False),
-        ([80, 81], [app("plain-1", {})], 0, False),
-        ([80, 81], [app("job-1", TCP | {"port": "none", "public": "90"})], 0, False),
-    ],
-)
-def test_an_address_is_refused_while_nothing_can_answer_for_it(
-    ports, successors, instances, is_refused
-):
-    web = app("web-1", at="a:9")
-    before = desired(web, app("db-1", ports=dict.fromkeys(ports, 0)))
-    found = desired(web, *successors, before=before)
-    cluster = Mock(endpoints=[Mock()] * instances)
-    upstream = Mock(containers=(), clusters={"db": cluster})
-    upstream.name = "db"
-    gone = gone_hosts(found.settings[web.id], found.table, Mock(upstreams=[upstream]))
-    assert gone == ({"10.0.97.2"} if is_refused else set())
-
-
-def test_a_caller_uses_the_network_that_it_shares():
-    web, db = app("web-1", at="b:9"), app("db-1", at="a:2 b:2")
-    found = desired(web, db)
-    neighbors = neighbors_of(found.settings[web.id], found.table)
-    assert Neighbors.parse(msgspec.json.encode(neighbors).decode()) == neighbors
-    (container,) = neighbors.containers["db"]
-    assert (container.hosts, container.port) == (("10.0.98.2",), 80)
-    assert neighbors.sidecars[container.proxy_id] == Address(host="10.0.98.2", port=21000)
 
 
 @pytest.mark.parametrize(
@@ -241,234 +204,8 @@ def test_callers_learn_the_declared_port_and_the_others(labels, ports, declared,
 )
 def test_only_a_port_that_is_published_on_loopback_alone_admits_the_host(on, labels, for_host):
     found = desired(app("db-1", TCP | labels, ports={80: 8080}, on=on))
-    assert [it.for_host for it in found.settings.values()] == [for_host]
+    assert [it.for_host for it in found.units.values()] == [for_host]
     assert len(found.problems) == (not for_host)
-
-
-@pytest.mark.parametrize(
-    ("listening", "host"),
-    [("::", "10.0.0.2"), ("127.0.0.1 10.0.1.2", "10.0.1.2"), ("::1", "::1")],
-)
-def test_the_application_sees_loopback_only_if_it_listens_only_there(listening, host):
-    assert application_host(listening.split(), "10.0.0.2") == host
-
-
-def test_a_port_has_the_hosts_of_its_listeners_and_none_of_a_connection():
-    with socket.create_server(("127.0.0.2", 0)) as server:
-        port = server.getsockname()[1]
-        with socket.create_connection(("127.0.0.2", port)), server.accept()[0]:
-            assert "127.0.0.2" in listening_hosts_by_netlink(port)
-            server.close()
-            assert "127.0.0.2" not in listening_hosts_by_netlink(port)
-
-
-@pytest.mark.parametrize(
-    ("caller", "port", "endpoints", "waits"),
-    [(3, 80, 0, True), (3, 80, 1, False), (3, 81, 0, False), (2, 80, 0, False)],
-)
-def test_first_calls_wait_only_for_a_called_neighbor(monkeypatch, caller, port, endpoints, waits):
-    id_ = bytes([9, 9, 0, port, 10, 0, 0, caller, *bytes(12), 10, 0, 0, 2])
-    call, at = TcpSocket(socket.AF_INET, id_), Address(host="10.0.0.2", port=80)
-    monkeypatch.setattr("lictor.run.container.builtin_proxy.tcp_sockets", lambda _: [call])
-    listed = (Endpoint(host=at.host, port=21000, identity=""),) * endpoints
-    clusters = {"db": Cluster(name="db", sni="", endpoints=listed)}
-    db = Upstream(name="db", bind=at, clusters=clusters, order=("db",), neighbor_addresses=(at,))
-    assert calls_unready_neighbor([db]) == waits
-
-
-@pytest.mark.parametrize(("listed", "waits"), [("former", True), ("running", False)])
-def test_first_calls_wait_while_the_catalog_lacks_the_called_container(monkeypatch, listed, waits):
-    call = TcpSocket(socket.AF_INET, bytes([9, 9, 0, 80, 10, 0, 0, 3, *bytes(12), 10, 0, 0, 2]))
-    monkeypatch.setattr("lictor.run.container.builtin_proxy.tcp_sockets", lambda _: [call])
-    at = Address(host="10.0.0.2", port=80)
-    endpoint = Endpoint(host="10.0.0.9", port=21000, identity="", service_id=listed)
-    clusters = {"db": Cluster(name="db", sni="", endpoints=(endpoint,))}
-    db = Upstream(name="db", bind=at, clusters=clusters, order=("db",))
-    running = Neighbor(proxy_id="running", hosts=(at.host,), port=80)
-    neighbors = Neighbors({"db": (at,)}, containers={"db": (running,)})
-    upstreams = neighbors.applied(db, ServiceIdentity("a.consul", "dc1", "web"), "web")
-    assert calls_unready_neighbor(list(upstreams)) == waits
-
-
-class Engine:
-    """Runs a sync against a list in memory."""
-
-    def __init__(self, folder):
-        self.apps, self.others, self.started, self.error = [], {}, 0, None
-        self.folder, self.time, self.output = Folder(folder), 0.0, CLOSED
-        self.images = {"image": {}, "": {}}
-        self.token = Mock(return_value="secret")
-        self.restart_sync()
-
-    def restart_sync(self):
-        observer = Observer(self, lambda: self.time)
-        observer.listing = lambda **_: listing(self.apps)
-        given = {"template": lambda: TEMPLATE, "connect": lambda: self, "token": self.token}
-        self.mesh = Mesh(
-            observer,
-            Options(project="shop", network="a"),
-            self.folder,
-            now=count(0, 5).__next__,
-            **given,
-        )
-
-    def sync(self):
-        for _ in range(2):
-            with ThreadPoolExecutor(1) as executor:
-                self.mesh.sync(executor)
-        return self.started, sorted(self.others)
-
-    def names(self):
-        """The identities that the sidecars have."""
-        self.sync()
-        return [it.removesuffix("-sidecar-proxy")[:-13] for it in self.mesh.status.proxies]
-
-    def gaps(self):
-        self.sync()
-        return [it.service for it in self.mesh.status.gaps]
-
-    def labelled(self, label):
-        return list(self.others.values()) if label == OWNER else self.apps
-
-    def image(self, name):
-        if name not in self.images:
-            return None
-        return msgspec.convert({"Id": name, "Config": {"Labels": self.images[name]}}, Image)
-
-    def log(self, _):
-        return self.output
-
-    def start(self, name, config):
-        if self.error:
-            raise self.error
-        assert name not in self.others
-        assert config.get("Image", "image") in self.images
-        assert "secret" not in str(config)
-        self.started += 1
-        self.others[name] = msgspec.convert(container(name) | config | {"Id": name}, Container)
-
-    def remove(self, id_):
-        del self.others[id_]
-
-    def close(self):
-        pass
-
-
-def test_a_sidecar_follows_its_container_and_outlasts_the_sync(tmp_path):
-    engine, names = Engine(tmp_path), [f"web-1{SUFFIX}"]
-    engine.apps, engine.error = [app("web-1")], EngineError(500, "full")
-    assert engine.sync() == (0, [])
-    assert engine.gaps() == ["web"]
-    engine.error = None
-    assert (engine.sync(), engine.gaps(), engine.mesh.status.problems) == ((1, names), [], [])
-    engine.restart_sync()
-    assert engine.sync() == (1, names)
-    engine.apps = [app("web-1", start="2")]
-    assert engine.sync() == (2, names)
-    engine.apps = []
-    assert engine.sync() == (2, [])
-    assert engine.folder.path.parent.stat().st_mode & 0o077 == 0
-
-
-def test_a_misspelled_label_reaches_the_check_that_the_doctor_reads(tmp_path):
-    engine, agent, client = Engine(tmp_path), AgentState({}, {}, ""), Mock()
-    engine.sync()
-    _, problems = plan(listing([app("web-1", {"mseh": "tcp"})]), agent, Options(mesh=True))
-    assert MeshReport(client, engine.mesh, float).send(agent, problems) == problems
-    check = client.http.put.call_args.kwargs["body"]["Check"]
-    assert check["Status"] == "warning"
-    assert "lictor.mseh" in check["Notes"]
-
-
-def test_only_its_own_sidecars_are_removed(tmp_path):
-    engine, joined = Engine(tmp_path), {"HostConfig": {"NetworkMode": "container:x"}}
-    engine.start("poser", {"Labels": {OWNER: TEMPLATE.owner}} | joined)
-    engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
-    engine.apps = [app("web-1")]
-    assert engine.sync() == (2, ["poser", f"web-1{SUFFIX}"])
-    assert len(engine.mesh.status.problems) == 1
-
-
-@pytest.fixture
-def engine(tmp_path):
-    engine = Engine(tmp_path / "data")
-    engine.apps = [app("web-1")]
-    return engine
-
-
-@pytest.mark.parametrize(
-    ("action", "name", "hurries"),
-    [("start", f"a{SUFFIX}", False), ("die", f"a{SUFFIX}", True), ("start", "a", True)],
-)
-def test_only_the_start_of_a_sidecar_does_not_hurry_the_next_list(engine, action, name, hurries):
-    actor, observer = {"Attributes": {"name": name, OWNER: "sync"}}, engine.mesh.observer
-    observer.receive(msgspec.convert({"Action": action, "Actor": actor}, Event))
-    assert observer.changed.is_set() == hurries
-
-
-def test_a_container_that_restarts_while_its_sidecar_starts_waits_for_no_interval(engine):
-    starting = Future()
-    for start in "23":
-        engine.apps = [app("web-1", start=start)]
-        engine.mesh.sync(Mock(submit=Mock(return_value=starting)))
-    starting.set_result("")
-    assert engine.mesh.observer.changed.is_set()
-
-
-def test_after_a_build_new_sidecars_get_the_new_image_and_running_ones_stay(engine):
-    engine.sync()
-    engine.images = {"lictor": {}}
-    engine.apps.append(app("db-1", at="a:3"))
-    assert (engine.sync()[0], engine.gaps()) == (2, [])
-
-
-def test_without_an_image_closed_containers_stay_closed_and_new_ones_are_reported(engine):
-    engine.sync()
-    del engine.images["image"]
-    engine.apps.append(app("db-1", at="a:3"))
-    assert (engine.sync(), engine.gaps()) == ((1, [f"web-1{SUFFIX}"]), [ALL, "db"])
-
-
-@pytest.mark.parametrize("is_remembered", [True, False])
-@pytest.mark.parametrize(("inherited", "names"), [({"lictor.service": "bank"}, []), ({}, ["bank"])])
-def test_a_rebuilt_image_grants_what_it_did_before(engine, is_remembered, inherited, names):
-    engine.apps, engine.images[""] = [app("web-1", TCP | {"service": "bank"})], inherited
-    if is_remembered:
-        assert engine.names() == names
-    del engine.images[""]
-    engine.images["app"] = {} if is_remembered else inherited
-    engine.restart_sync()
-    assert engine.names() == names
-
-
-def test_labels_of_unknown_origin_only_close_the_ports(engine):
-    engine.apps = [app("web-1", TCP | {"public": "80", "ignore": "true"})]
-    del engine.images[""]
-    assert (engine.names(), engine.started, len(engine.mesh.status.problems)) == ([], 1, 1)
-
-
-def test_ports_are_closed_without_a_token_and_the_last_token_stays(engine):
-    engine.token.side_effect = BadConnectionSettings("no file")
-    assert (engine.sync()[0], (engine.folder.path / "token").read_text()) == (1, "")
-    engine.token.side_effect = ["secret", *[BadConnectionSettings("no file")] * 3]
-    engine.sync()
-    assert (engine.folder.path / "token").read_text() == "secret"
-
-
-def test_ports_are_closed_although_the_folder_cannot_be_written(engine, tmp_path):
-    (tmp_path / "data").touch()
-    assert (engine.sync()[0], engine.gaps(), len(engine.mesh.status.problems)) == (1, [], 1)
-
-
-@pytest.mark.parametrize(("output", "at_once"), [("Error: no nftables\n", ["web"]), ("", [])])
-def test_a_sidecar_that_does_not_close_the_ports_is_a_gap(engine, output, at_once):
-    engine.output = output
-    assert engine.gaps() == at_once
-    engine.time = 10
-    assert engine.gaps() == ["web"]
-    assert output.strip() in engine.mesh.status.gaps[0].cause
-    engine.output = CLOSED
-    assert engine.gaps() == []
 
 
 @pytest.mark.parametrize(
@@ -480,38 +217,471 @@ def test_a_misspelled_label_is_a_gap(key, gaps):
     assert len(desired(entry).gaps) == gaps
 
 
+def test_with_project_names_two_projects_each_have_a_db():
+    named = app("old-1", TCP | {"service": "db"}, at="a:3")
+    apps = app("db-1"), app("db-2", at="b:2", project="blog"), named, app("x-1", by_compose=False)
+    found = desired(*apps, project_names=True)
+    assert [it.name for it in found.units.values()] == ["db--shop", "db--blog", "db--shop", "x"]
+    assert (found.problems, found.gap(named, "").service) == ([], "db--shop")
+
+
+@pytest.mark.parametrize(
+    ("flags", "networks", "by_compose", "instance"),
+    [
+        ({}, "admin shop_default", True, ("web--shop", "10.0.1.2", 80)),
+        ({}, "renamed", True, ("web--shop", "10.0.0.2", 80)),
+        ({}, "bridge", False, ("web", "10.0.0.2", 80)),
+        ({"network": "admin"}, "admin shop_default", True, ("web--shop", "10.0.0.2", 80)),
+        ({"host_address": "192.0.2.1"}, "shop_default", True, ("web--shop", "192.0.2.1", 8080)),
+    ],
+)
+def test_with_project_names_dns_has_the_address_in_the_project(
+    flags, networks, by_compose, instance
+):
+    joined = {name: {"IPAddress": f"10.0.{at}.2"} for at, name in enumerate(networks.split())}
+    labels = app("web-1", {"service": "web"}, by_compose=by_compose).labels
+    entry = container(
+        "web-1", labels=labels, ports={80: 8080}, NetworkSettings={"Networks": joined}
+    )
+    found, options = (
+        listing([msgspec.convert(entry, Container)]),
+        Options(project_names=True, **flags),
+    )
+    ((_, (service, *_)),), _ = plan(found, AgentState({}, {}, "127.0.0.1"), options)
+    assert (service.name, service.address, service.port) == instance
+
+
+@pytest.mark.parametrize(("labels", "instances"), [({}, 0), ({"service": "web"}, 1)])
+def test_a_list_of_callers_outside_the_mesh_is_reported_and_changes_nothing(labels, instances):
+    found = listing([app("web-1", labels | {"allow": "api"})])
+    steps, (problem,) = plan(found, AgentState({}, {}, ""), Options(mesh=True, network="a"))
+    assert (len(steps), "lictor.allow" in problem.reason) == (instances, True)
+
+
+class Immediate:
+    """An executor without threads."""
+
+    def submit(self, function, *arguments):
+        future = Future()
+        try:
+            future.set_result(function(*arguments))
+        except EngineError as error:
+            future.set_exception(error)
+        return future
+
+
+class Host:
+    """A sync between an engine and a parent in memory."""
+
+    def __init__(self, folder):
+        self.folder, self.time, self.token = Folder(folder), 0.0, Mock(return_value="secret")
+        self.apps, self.stopped, self.images = [], [], {"": {}}
+        self.modes, self.stuck, self.requests, self.is_down = {}, set(), [], False
+        self.sent, self.has_parent, self.answer = [], True, {}
+        self.restart_sync()
+
+    def restart_sync(self, inspections=None, **flags):
+        self.observer = Observer(self, lambda: self.time)
+        self.mesh = Mesh(
+            Tracker(self, self.observer, lambda: self, inspections or Immediate()),
+            self,
+            OldSidecars(lambda: self, Immediate(), self.folder.path / "token"),
+            Options(**{"project": "shop", "network": "a"} | flags),
+            self.folder,
+            agent_socket="/agent/socket",
+            home=lambda: Home("ours", is_container=False),
+            token=self.token,
+            now=lambda: self.time,
+        )
+
+    def sync(self, seconds=4):
+        self.time += seconds
+        self.mesh.sync()
+        return self.mesh.state
+
+    def emit(self, action, entry, **attributes):
+        actor, nanos = {"ID": entry.id, "Attributes": attributes}, int(self.time * 1e9)
+        event = msgspec.convert({"Action": action, "Actor": actor, "timeNano": nanos}, Event)
+        self.observer.receive(event)
+        self.mesh.tracker.receive(event)
+
+    def names(self):
+        """The identities that the parent is told of."""
+        self.sync()
+        return [placed.unit.name for placed in self.sent[-1].units]
+
+    def gaps(self, seconds=4):
+        self.sync(0)
+        return [gap.service for gap in self.sync(seconds).gaps]
+
+    def exchange(self, message, **_):
+        if not self.has_parent:
+            raise NoParent("none runs")
+        self.sent.append(message)
+        ids = frozenset(placed.unit.container for placed in message.units)
+        return Status(**{"closed": ids, "serving": ids} | self.answer)
+
+    def ping(self):
+        if self.is_down:
+            raise EngineError(0, "down")
+
+    def containers(self, ids=()):
+        self.ping()
+        self.requests.append(("list", *ids))
+        return [entry for entry in self.apps if not ids or entry.id in ids]
+
+    def inspect(self, id_):
+        self.requests.append(("inspect", id_))
+        if id_ in self.stuck:
+            raise EngineError(0, "timed out")
+        (entry,) = (it for it in self.apps if it.id == id_)
+        details = {
+            "Config": {"Image": "app", "ExposedPorts": exposed(entry)},
+            "State": {"StartedAt": "1970-01-01T00:00:00Z", "Pid": 100 + int(entry.endpoints[0])},
+            "HostConfig": {"NetworkMode": self.modes.get(id_, entry.host_config.network_mode)},
+        }
+        return msgspec.convert(details, Details)
+
+    def labelled(self, label):
+        key, _, value = label.partition("=")
+        found = (it for it in (*self.apps, *self.stopped) if key in it.labels)
+        return [it for it in found if value in {"", it.labels[key]}]
+
+    def image(self, name):
+        if name not in self.images:
+            return None
+        return msgspec.convert({"Id": name, "Config": {"Labels": self.images[name]}}, Image)
+
+    def remove(self, id_):
+        self.apps = [entry for entry in self.apps if entry.id != id_]
+
+    def close(self):
+        pass
+
+
+WEB, DB = app("web-1"), app("db-1", at="a:3")
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = Host(tmp_path / "data")
+    host.apps = [WEB]
+    return host
+
+
+def ids(processes):
+    return {process.container for process in processes}
+
+
+def old_sidecar(of):
+    joined = {"HostConfig": {"NetworkMode": f"container:{of.id}"}, "NetworkSettings": {}}
+    return msgspec.convert(container(of.name + SUFFIX, labels={OWNER: "ours"}, **joined), Container)
+
+
+def test_each_container_with_a_network_is_a_unit_outside_or_foreign(host):
+    plain, ignored = app("plain-1", {}), app("ignored-1", TCP | {"ignore": "true"})
+    other, on_host = (
+        app("db-1", project="blog"),
+        app("top-1", {}, HostConfig={"NetworkMode": "host"}),
+    )
+    host.apps += [plain, ignored, other, on_host]
+    assert host.sync().is_closed
+    (sent,) = host.sent
+    ((unit, process),) = map(msgspec.structs.astuple, sent.units)
+    assert process == control.Process(WEB.id, 101, WEB.id)
+    assert (unit.name, unit.meta[OWNER], unit.meta[CONTAINER_ID]) == ("web", "ours", WEB.id)
+    assert (ids(sent.outside), ids(sent.foreign)) == ({plain.id, ignored.id}, {other.id})
+    assert host.folder.path.parent.stat().st_mode & 0o077 == 0
+
+
+def test_a_start_reads_only_its_own_container(host):
+    host.sync()
+    host.apps, host.requests = [WEB, DB], []
+    host.emit("start", DB)
+    host.sync(0.1)
+    assert host.requests == [("list", DB.id), ("inspect", DB.id)]
+    assert len(host.sent[-1].units) == 2
+
+
+def test_a_restart_gives_the_new_process_even_without_an_event(host):
+    host.sync()
+    host.apps = [app("web-1", start="2")]
+    host.sync()
+    assert host.sent[-1].units[0].process.pid == 102
+
+
+def test_a_container_that_is_being_stopped_gets_no_traffic(host):
+    host.sync()
+    host.emit("kill", WEB, signal="15")
+    host.sync(0.1)
+    assert host.sent[-1].table.failures[WEB.id]
+
+
+def test_the_hold_is_renewed_only_while_the_engine_answers(host):
+    host.sync()
+    host.requests.clear()
+    host.sync(1)
+    assert (len(host.sent), host.requests) == (2, [])
+    host.is_down = True
+    for _ in range(2):
+        with pytest.raises(EngineError):
+            host.sync(0.1)
+    assert len(host.sent) == 2
+    host.apps, host.is_down = [DB], False
+    host.sync(0.1)
+    assert [ids(it.process for it in sent.units) for sent in host.sent[2:]] == [{DB.id}]
+
+
+def test_a_list_without_the_network_mode_makes_no_unit_of_the_host(host):
+    host.modes[WEB.id] = "host"
+    assert (host.names(), host.gaps()) == ([], ["web"])
+
+
+def test_a_container_that_cannot_be_inspected_is_a_gap_or_has_no_pid(host):
+    plain = app("plain-1", {})
+    host.apps, host.stuck = [WEB, plain], {WEB.id, plain.id}
+    assert (host.names(), host.gaps()) == ([], ["web"])
+    assert [process.pid for process in host.sent[-1].outside] == [0]
+    host.stuck = set()
+    assert (host.names(), host.gaps()) == (["web"], [])
+
+
+def test_a_unit_stays_while_it_joins_a_network_and_cannot_be_inspected(host):
+    host.sync()
+    host.apps, host.stuck = [app("web-1", at="a:2 b:2")], {WEB.id}
+    assert host.names() == ["web"]
+
+
+def test_a_hanging_inspection_delays_no_other_container(host):
+    released, inspect, late = threading.Event(), host.inspect, app("late-1", at="a:4")
+    host.inspect = lambda id_: (id_ != late.id or released.wait()) and inspect(id_)
+    with ThreadPoolExecutor(1) as thread:
+        executor = Mock()
+        executor.submit = lambda ask, it: (thread if it is late else Immediate()).submit(ask, it)
+        host.restart_sync(executor)
+        host.sync()
+        host.apps += [late, DB]
+        names = host.names()
+        released.set()
+    assert (sorted(names), host.mesh.tracker.changed.is_set()) == (["db", "web"], True)
+    assert "late" in host.names()
+
+
+def test_former_addresses_outlast_the_sync(host):
+    host.apps.append(DB)
+    host.sync()
+    host.apps = [WEB]
+    host.restart_sync()
+    host.sync()
+    assert {place.service for place in host.sent[-1].table.places} == {"web", "db"}
+
+
+@pytest.mark.parametrize("is_remembered", [True, False])
+@pytest.mark.parametrize(("inherited", "name"), [({"lictor.service": "bank"}, ""), ({}, "bank")])
+def test_a_rebuilt_image_grants_what_it_did_before(host, is_remembered, inherited, name):
+    host.apps, host.images[""] = [app("web-1", TCP | {"service": "bank"})], inherited
+    if is_remembered:
+        assert host.names() == [name]
+    del host.images[""]
+    host.images["app"] = {} if is_remembered else inherited
+    host.restart_sync()
+    assert host.names() == [name]
+
+
+def test_labels_of_unknown_origin_only_close_the_ports(host):
+    host.apps = [app("web-1", TCP | {"public": "80", "ignore": "true"})]
+    del host.images[""]
+    assert (host.names(), len(host.mesh.state.problems)) == ([""], 1)
+    assert host.sent[-1].units[0].unit.public == ()
+
+
+def test_ports_are_closed_without_a_token(host):
+    host.token.side_effect = BadConnectionSettings("no file")
+    assert (host.names(), host.sent[-1].token) == (["web"], None)
+
+
+def test_ports_are_closed_although_the_table_cannot_be_written(host, tmp_path):
+    (tmp_path / "data").touch()
+    assert (host.names(), host.gaps(), len(host.mesh.state.problems)) == (["web"], [], 1)
+
+
+def test_a_unit_that_stays_open_is_a_gap_with_the_parents_reason(host):
+    host.answer = {"closed": frozenset(), "errors": {WEB.id: "no nftables"}}
+    assert (host.gaps(1), host.mesh.state.is_starting) == ([], True)
+    state = host.sync()
+    assert (state.gaps, state.is_closed) == ([Gap("web-1", "web", "no nftables")], False)
+    host.answer = {"errors": {WEB.id: "no Envoy"}, "problems": ("no hold",)}
+    state = host.sync()
+    assert (state.is_closed, {it.reason for it in state.problems}) == (
+        True,
+        {"no Envoy", "no hold"},
+    )
+
+
+def test_without_a_parent_the_sync_is_not_ready_and_soon_says_why(host):
+    host.has_parent = False
+    assert (host.gaps(1), host.mesh.state.is_closed) == ([], False)
+    assert (host.gaps(10), host.mesh.state.is_closed) == ([ALL], False)
+    host.has_parent = True
+    assert (host.gaps(0), host.mesh.state.is_closed) == ([], True)
+
+
+def test_an_old_sidecar_goes_only_once_the_parent_has_closed_its_unit(host):
+    other = app("db-1", project="blog")
+    kept, token = [WEB, other, old_sidecar(other)], host.folder.path / "token"
+    host.apps, host.has_parent = [*kept, old_sidecar(WEB)], False
+    host.sync()
+    token.touch()
+    host.has_parent, host.answer = True, {"closed": frozenset({other.id})}
+    host.sync()
+    assert len(host.apps) == 4
+    host.answer = {}
+    host.sync()
+    assert (host.apps, host.gaps(10)) == (kept, [])
+    host.apps = [WEB]
+    host.restart_sync()
+    host.sync()
+    assert not token.exists()
+
+
+def test_an_old_sidecar_that_cannot_be_removed_is_reported(host):
+    host.apps.append(old_sidecar(WEB))
+    host.remove = Mock(side_effect=EngineError(500, "busy"))
+    host.sync()
+    assert [problem.subject for problem in host.sync().problems] == [f"web-1{SUFFIX}"]
+
+
 @pytest.mark.parametrize("place", [{"project": "blog"}, {"at": "b:2", "by_compose": False}])
-def test_a_labelled_container_that_no_sync_claims_is_a_gap(engine, place):
-    engine.apps = [app("web-1", **place)]
-    engine.sync()
-    engine.time = 10
-    assert (engine.gaps(), engine.mesh.status.is_closed) == (["web"], True)
-    joined = {"HostConfig": {"NetworkMode": "container:x"}}
-    engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
-    assert engine.gaps() == []
+def test_a_labelled_container_that_no_lictor_closes_is_a_gap(host, place):
+    host.apps = [app("web-1", **place)]
+    assert (host.gaps(1), host.gaps(10), host.mesh.state.is_closed) == ([], ["web"], True)
+    host.answer = {"closed": frozenset({WEB.id})}
+    assert host.gaps() == []
 
 
-def test_a_sync_is_starting_until_its_sidecars_have_registered(engine):
-    report = MeshReport(Mock(), engine.mesh, float)
-    engine.sync()
-    report.send(AgentState({}, {}, ""), [])
-    assert report.is_starting()
-    services = {id_: Mock(meta={}) for id_ in engine.mesh.status.proxies}
-    report.send(AgentState(services, {}, ""), [])
-    assert not report.is_starting()
+@pytest.mark.parametrize(("flag", "names"), [("-project=shop", []), ("-project-names", ["web"])])
+def test_a_sync_for_the_host_leaves_out_a_project_with_its_own(host, flag, names):
+    host.stopped = [app("lictor-sync-1", {}, Command=f"sync docker -mesh {flag}", State="exited")]
+    host.restart_sync(project="")
+    assert (host.names(), len(host.sent[-1].foreign)) == (names, 1 - len(names))
 
 
-def test_a_sync_reports_before_it_has_reached_its_engine(engine):
+@pytest.mark.parametrize(
+    ("at", "labels", "is_named"),
+    [("a:3", {}, True), ("b:3", {}, False), ("a:3", {"public": "80"}, False)],
+)
+def test_a_neighbor_in_another_mesh_is_named(host, at, labels, is_named):
+    posts = app("posts-1", TCP | labels, at=at, project="blog")
+    host.apps, host.answer = [WEB, posts], {"closed": frozenset({WEB.id, posts.id})}
+    assert [problem.subject for problem in host.sync().problems] == ["posts-1"] * is_named
+
+
+def test_a_misspelled_label_reaches_the_check_that_the_doctor_reads(host):
+    agent, client, host.apps = AgentState({}, {}, ""), Mock(), []
+    host.sync()
+    _, problems = plan(listing([app("web-1", {"mseh": "tcp"})]), agent, Options(mesh=True))
+    assert MeshReport(client, host.mesh, float).send(agent, problems) == problems
+    check = client.http.put.call_args.kwargs["body"]["Check"]
+    assert check["Status"] == "warning"
+    assert "lictor.mseh" in check["Notes"]
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_a_sync_is_starting_until_its_units_are_served_and_registered(
+    host, is_served, is_registered
+):
+    report = MeshReport(Mock(), host.mesh, lambda: host.time)
+    host.answer = {} if is_served else {"serving": frozenset()}
+    services = {id_: Mock(meta={}) for id_ in host.sync().proxies if is_registered}
+    assert report.send(AgentState(services, {}, ""), []) == []
+    assert report.is_starting() != (is_served and is_registered)
+    host.sync(mesh_report.START_TIME + 1)
+    assert len(report.send(AgentState(services, {}, ""), [])) == report.is_starting()
+
+
+def test_only_the_instances_of_its_own_former_containers_are_removed(host):
+    client, (proxy_id,) = Mock(), host.sync().proxies
+    owners = {proxy_id: "ours", "gone": "ours", "theirs": "another"}
+    services = {
+        id_: Service(id_, "web", meta={OWNER: owners[id_], CONTAINER_ID: "1"}) for id_ in owners
+    }
+    MeshReport(client, host.mesh, float).send(AgentState(services, {}, ""), [])
+    client.agent.deregister.assert_called_once_with("gone")
+
+
+def test_a_sync_has_the_name_that_its_folder_gave_it_in_the_last_release():
+    engine = Mock(inspect=Mock(side_effect=EngineError(404, "no such container")))
+    home = find_home(engine, "/var/lib/lictor-sync-docker/private/sidecars")
+    assert home == Home("7cd3660dce1b7f16", is_container=False)
+
+
+def test_a_sync_reports_before_it_has_reached_its_engine(host):
     client = Mock()
-    report = MeshReport(client, engine.mesh, float)
-    engine.mesh.failure = "permission denied"
+    report = MeshReport(client, host.mesh, float)
+    host.mesh.failure = "permission denied"
     report.send(AgentState({}, {}, ""), [])
     first = client.http.put.call_args.kwargs["body"]
     assert Gap.parse(first["Check"]["Notes"])[1:] == (ALL, "permission denied")
-    engine.mesh.failure = ""
-    engine.sync()
+    host.mesh.failure = ""
+    host.sync()
     report.send(AgentState({}, {first["ID"]: Check("warning")}, ""), [])
     client.agent.deregister.assert_called_once_with(first["ID"])
     assert client.http.put.call_args.kwargs["body"]["Check"]["Status"] == "passing"
     report.stop()
     assert client.agent.update_check.call_args.args[1] == "critical"
+
+
+NOTHING = Desired(version="1", owner="ours", agent_socket="/agent/socket")
+
+
+def test_the_parents_answer_comes_through_its_socket(tmp_path):
+    status = Status(closed=frozenset({"web"}))
+
+    def answer(server):
+        with server.accept()[0] as link, link.makefile("rb") as lines:
+            assert msgspec.json.decode(lines.readline(), type=Desired) == NOTHING
+            link.sendall(msgspec.json.encode(status) + b"\n")
+
+    with (
+        control.control_address(tmp_path) as address,
+        socket.create_server(address, family=socket.AF_UNIX) as server,
+        ThreadPoolExecutor(1) as executor,
+    ):
+        executor.submit(answer, server)
+        link = ParentLink(tmp_path, float, can_start=False)
+        assert link.exchange(NOTHING, is_in_container=False) == status
+
+
+@pytest.mark.parametrize(("can_start", "starts"), [(False, [0] * 4), (True, [1, 1, 2, 2])])
+def test_a_privileged_sync_starts_a_parent_whenever_none_runs(
+    tmp_path, monkeypatch, can_start, starts
+):
+    child, now, counts = Mock(pid=1), Mock(), []
+    monkeypatch.setattr(control, "start_parent", start := Mock(return_value=child))
+    link = ParentLink(tmp_path, now, can_start=can_start)
+    for now.return_value, child.poll.return_value in ((0, None), (5, None), (6, 1), (6.1, 1)):
+        with pytest.raises(NoParent):
+            link.exchange(NOTHING, is_in_container=False)
+        counts.append(start.call_count)
+    assert counts == starts
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "suffice"),
+    [("0", False), ("a80425fb", False), ("2810e0", True), ("1ffffffffff", True)],
+)
+def test_root_in_a_container_or_a_unit_lacks_the_privileges(capabilities, suffice):
+    assert is_privileged(f"CapPrm:\tffffffff\nCapEff:\t{capabilities:0>16}\n") == suffice
+
+
+@pytest.mark.parametrize(
+    ("environment", "is_in_container", "cure"),
+    [
+        ({"INVOCATION_ID": "1"}, False, "`lictor install`"),
+        ({}, True, "lictor-proxy"),
+        ({}, False, "`lictor sync proxy`"),
+    ],
+)
+def test_the_advice_for_a_missing_parent_fits_the_place(environment, is_in_container, cure):
+    assert cure in advice(environment, is_in_container=is_in_container)
