@@ -61,6 +61,7 @@ class AgentService(ServiceFields, frozen=True, kw_only=True):
     service: str = ""
     address: str = ""
     port: int = 0
+    meta: dict[str, str] | None = None
     proxy: AgentProxy | None = None
     locality: Locality | None = None
     node_locality: Locality | None = None

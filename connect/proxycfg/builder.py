@@ -51,6 +51,7 @@ def assemble(
     mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
     # a permissive proxy would take the mesh's calls to a pod's declared port for plaintext
     may_permit = mesh.allow_enabling_permissive_mutual_tls and IS_POD not in spec.config
+    may_permit &= spec.allow_list is None  # a plaintext caller has no name that a label could list
     if mutual_tls == PERMISSIVE and not may_permit:
         mutual_tls = "strict"
     checks, limits = responses.exposed_checks, service.rate_limits.instance_level
@@ -80,6 +81,7 @@ def assemble(
             is_revoked=is_revoked,
             jwt_providers=responses.jwt_providers,
             key_sets=dict(responses.key_sets),
+            allow_list=spec.allow_list,
         ),
         public=_public(spec, service.protocol or usual, service),
         upstreams=tuple(chain.from_iterable(parts)),

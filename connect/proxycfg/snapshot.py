@@ -21,6 +21,7 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.tracing import Tracing
 from lictor.connect.discovery.traffic_entries import LoadBalancer
+from lictor.connect.intentions.allow_label import AllowList
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
@@ -130,6 +131,8 @@ class Policy(Part, frozen=True):
     """The providers' JSON Web Key Sets by name, for a data plane that does not load them itself."""
     is_revoked: bool = False
     """Whether it is closed for a rejected credential, which also ends outbound mesh traffic."""
+    allow_list: AllowList | None = None
+    """The container's label ``lictor.allow``, which narrows what the rules allow."""
 
 
 class Public(Part, frozen=True):

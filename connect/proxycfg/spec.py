@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect import records
 from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.intentions.allow_label import AllowList
 
 from . import agent_responses as api
 from .agent_api import AgentFailure
@@ -52,6 +53,7 @@ class ProxySpec:
     locality: Locality = field(default_factory=Locality)
     neighbors: Neighbors | None = None
     container: OwnContainer | None = None
+    allow_list: AllowList | None = None
 
 
 def spec_of(registration: api.AgentService) -> ProxySpec:
@@ -95,6 +97,7 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
         locality=locality_of(registration.locality or registration.node_locality),
         neighbors=Neighbors.parse(text(config, NEIGHBORS, "")) if NEIGHBORS in config else None,
         container=_container(config) if OWN_ADDRESSES in config else None,
+        allow_list=AllowList.of_proxy(config, registration.meta or {}, app.port),
     )
 
 

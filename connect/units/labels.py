@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from lictor.connect.intentions import allow_label
 from lictor.registry.compat import durations
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.runtime.os_text import FALSE, TRUE
@@ -14,7 +15,7 @@ MESH: Final = "lictor.mesh"
 PUBLIC: Final = "lictor.public"
 CLOSED: Final = "lictor.closed"
 BALANCE: Final = "lictor.balance"
-ALLOW: Final = "lictor.allow"
+ALLOW: Final = allow_label.LABEL
 BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
 META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 MAX_NUMBER: Final = 65535
@@ -115,6 +116,19 @@ def lacks_name(labels: Mapping[str, str]) -> bool:
 def qualified(name: str, scope: str) -> str:
     """``NAME--SCOPE``, unless ``name`` has a scope already, or there is no ``scope``."""
     return f"{name}--{scope}" if name and scope and "--" not in name else name
+
+
+def allowed_callers(text: str, scope: str) -> str:
+    """The label ``lictor.allow``, with the names that the mesh uses. Raises Unusable."""
+    try:
+        entries = [
+            allow_label.Entry(qualified(caller, scope).removesuffix(allow_label.UNSCOPED), port)
+            for caller, port in allow_label.parse(text)
+        ]
+        allow_label.parse(normalized := allow_label.as_text(entries))  # a name may now be too long
+    except allow_label.InvalidLabel as error:
+        raise Unusable(f"the label {ALLOW} is invalid: {error}") from error
+    return normalized
 
 
 def parse_port(text: str) -> Port:

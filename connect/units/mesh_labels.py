@@ -14,7 +14,7 @@ from lictor.connect.records import PUBLIC_PORTS, PUBLISHED_PORTS
 from lictor.registry.compat import durations
 
 from . import labels
-from .labels import BALANCE, CLOSED, MESH, PUBLIC, Port, Unusable
+from .labels import ALLOW, BALANCE, CLOSED, MESH, PUBLIC, Port, Unusable
 from .model import OTHER_PORTS, SIDECAR_PORT, Member, Unit
 
 MAX_OTHER_PORTS: Final = 32
@@ -49,11 +49,12 @@ def requested(
     *,
     published: Collection[Port],
     is_job: bool = False,
-    scope: str = "",
+    scope: str | None = None,
 ) -> Unit:
     """The unit that ``own``, the labels of a container or the annotations of a pod, ask for.
 
-    A bare name in a label means a service of the Compose project ``scope``, if that is given.
+    A bare name in a label means a service of the Compose project ``scope``, unless that is empty.
+    It is ``None`` for a pod, which cannot have ``lictor.allow``.
     """
     if (protocol := own[MESH].lower()) not in PROTOCOLS:
         raise Unusable(f"{MESH} must be one of {', '.join(sorted(PROTOCOLS))}")
@@ -61,13 +62,14 @@ def requested(
     closed = _closed_ports(own, public)
     for_mesh = {MESH, PUBLIC, CLOSED, BALANCE, "lictor.ignore"}
     rest = {key: it for key, it in own.items() if key not in for_mesh}
+    allow_text = None if scope is None else rest.pop(ALLOW, None)
     if has_no_port := rest.get("lictor.port") == "none":
         del rest["lictor.port"]
     is_undeclared = len(exposed) != 1 and "lictor.port" not in rest
     if is_undeclared:
         exposed = [it for it in exposed if it not in public and it.number not in closed]
     if "lictor.service" in rest:
-        rest["lictor.service"] = labels.qualified(rest["lictor.service"], scope)
+        rest["lictor.service"] = labels.qualified(rest["lictor.service"], scope or "")
     first = [Port(0)] if has_no_port or not exposed else exposed[:1]
     request, *others = labels.requests(rest, first)
     is_job |= has_no_port
@@ -97,6 +99,7 @@ def requested(
         meta=request.meta | _public_meta(public, published),
         check=own["lictor.check"] if "HTTP" in check else own.get("lictor.check", "").lower(),
         check_interval=durations.parse(check.get("Interval", "5s")),
+        allow=None if allow_text is None else labels.allowed_callers(allow_text, scope or ""),
     )
 
 

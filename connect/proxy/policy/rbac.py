@@ -1,4 +1,7 @@
-"""The RBAC filter: authorizes inbound connections and requests by intentions. Pure."""
+"""The RBAC filter: authorizes inbound connections and requests. Pure.
+
+A call needs the consent of the intentions, and of a container's label ``lictor.allow``.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from lictor.connect.intentions.allow_label import DECLARED_PORT, LABEL
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.match import Verdict, decide, destination_of, source_of, verdict_of
 from lictor.connect.intentions.permissions import Inspection, Permission, Request, match_on_path
@@ -22,13 +26,15 @@ class Admission(msgspec.Struct, frozen=True):
     allowed: bool
     reason: str
     verdict: Verdict | None = None
-    """``None`` if the policy is stale and the proxy fails closed."""
+    """``None`` if the policy is stale and the proxy fails closed, or if the label denies."""
     tokens: Tokens | None = None
     """The request's JWTs, if the service's intentions name a provider."""
     status: int = 403
     """The HTTP status with which a native service answers a request that is not allowed."""
     location: str = ""
     """With the status 307: the target of the redirect."""
+    is_by_label: bool = False
+    """Whether the container's label ``lictor.allow`` denies the call."""
 
     @property
     def claims(self) -> dict[str, Mapping[str, Any]]:
@@ -37,14 +43,18 @@ class Admission(msgspec.Struct, frozen=True):
 
     @property
     def rule(self) -> str:
-        """The deciding rule, as ``source => destination``."""
+        """The deciding rule, as ``source => destination``, or the name of the label."""
+        if self.is_by_label:
+            return LABEL
         rule = self.verdict.rule if self.verdict else None
         return f"{source_of(rule)} => {destination_of(rule)}" if rule else "default"
 
     @property
     def summary(self) -> str:
         """The deciding rule and its decision; empty if the proxy fails closed."""
-        return f"{self.rule} ({'allow' if self.allowed else 'deny'})" if self.verdict else ""
+        if self.verdict is None and not self.is_by_label:
+            return ""
+        return f"{self.rule} ({'allow' if self.allowed else 'deny'})"
 
     @property
     def layer(self) -> int:
@@ -65,8 +75,11 @@ class RBACFilter:
         )
         """``None`` unless a rule requires a JWT."""
 
-    def admit(self, source: str, port: int = 0) -> Admission:
+    def admit(self, source: str, port: int = DECLARED_PORT) -> Admission:
         """Authorize a connection from ``source`` to ``port``; 0 means the declared port."""
+        allow_list = self.policy.allow_list
+        if allow_list is not None and (refusal := allow_list.refusal(source, port)):
+            return Admission(allowed=False, reason=refusal, is_by_label=True)
         found = self._cache.get(source)
         if found is None:
             found = self._cache[source] = self._decide(source)
