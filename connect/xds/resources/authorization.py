@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import RequestNormalization
+from lictor.connect.intentions.allow_label import DECLARED_PORT
 from lictor.connect.intentions.permissions import fields_of
 from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxycfg.snapshot import Policy
@@ -49,15 +50,18 @@ class Destination:
     """The name of the secret with its certificate."""
     redirected_to: int = 0
     """For the other ports of a container: the port of their listener."""
+    port: int = DECLARED_PORT
+    """The port that is called, as :mod:`lictor.connect.intentions.allow_label` numbers it."""
 
     @property
     def key(self) -> str:
-        """The destination's name among the destinations of one proxy."""
+        """The name of its revocation table, which all other ports of a container share."""
         return revocation.other_ports_key(self.service) if self.redirected_to else self.service
 
     def resource(self, what: str) -> str:
         """The name of one of its authorization resources."""
-        return f"lictor.{what}.{self.key}"
+        name = f"lictor.{what}.{self.key}"
+        return f"{name}:{self.port}" if self.port > 0 else name
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +75,7 @@ class _Authorization:
     """The override headers to drop for every caller."""
 
     def decisions(self) -> rbac.Decisions:
-        return rbac.Decisions.of(self.policy, self.destination.service)
+        return rbac.Decisions.of(self.policy, self.destination.service, self.destination.port)
 
 
 def authorization_parts(
@@ -107,10 +111,11 @@ def revocation_part(context: Context, served: Iterable[tuple[Destination, Policy
 
 
 def _table(context: Context, destination: Destination, policy: Policy) -> revocation.Table:
-    decisions, is_http = (
-        rbac.Decisions.of(policy, destination.service),
-        destination.protocol in HTTP_PROTOCOLS,
-    )
+    if destination.redirected_to:
+        decisions = rbac.Decisions.at_any_port(policy, destination.service)
+    else:
+        decisions = rbac.Decisions.of(policy, destination.service)
+    is_http = destination.protocol in HTTP_PROTOCOLS
     return revocation.Table.of(decisions, destination.key, context.client, is_http=is_http)
 
 
@@ -263,7 +268,7 @@ def _socket(context: Context, destination: Destination, protocol: str) -> JSON:
 def _network_rbac(context: Context, destination: Destination, policy: Policy) -> JSON:
     """If it is in the listener itself, a change drains all connections."""
     return rbac.network_filter(
-        rbac.Decisions.of(policy, destination.service), context.trust_domains
+        rbac.Decisions.of(policy, destination.service, destination.port), context.trust_domains
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.discovery.traffic_entries import HTTPMatch
+from lictor.connect.intentions.allow_label import UNNAMED_PORT
 from lictor.connect.proxycfg.snapshot import (
     PATIENT_TIMEOUT,
     PERMISSIVE,
@@ -26,6 +28,7 @@ from lictor.connect.xds.resource import (
     Definition,
     Part,
     Unsupported,
+    version_of,
 )
 from lictor.connect.xds.runtime_keys import APPLICATION_DOWN
 
@@ -69,12 +72,14 @@ def parts(context: Context, snapshot: Snapshot, added: Filters) -> Iterator[Part
     given = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
     served = []
     if snapshot.container is not None and (bind := snapshot.container.inbound) is not None:
-        destination, policy = Destination(snapshot.service, TCP, redirected_to=bind.port), given
+        destination = Destination(snapshot.service, TCP, redirected_to=bind.port, port=UNNAMED_PORT)
+        policy = given
         if closed := _bypassed_restriction(config, added):
             policy = replace(policy, closed=closed)
             yield Part("other ports closed", _unsupported, (closed,))
         served.append((destination, policy))
-        yield from authorization_parts(context, destination, policy, roots)
+        for each in _by_port(destination, policy):
+            yield from authorization_parts(context, each, policy, roots)
         limit = public.max_connections if public else 0
         yield Part(OTHER_PORTS, _other_ports, (context, destination, bind, policy, added, limit))
     if public is not None:
@@ -106,6 +111,18 @@ def _bypassed_restriction(config: Mapping[str, Any], added: Filters) -> str:
     return ""
 
 
+def _by_port(other_ports: Destination, policy: Policy) -> Iterator[Destination]:
+    """``other_ports``, and a destination for each port that the label ``lictor.allow`` names.
+
+    Each needs a filter chain, so that the handshake refuses a caller at the wrong port. An RBAC
+    filter would decide at the caller's first byte, when the program may have sent a banner.
+    """
+    yield other_ports
+    for port in policy.allow_list.named_ports if policy.allow_list else ():
+        if port != other_ports.redirected_to:
+            yield dataclasses.replace(other_ports, port=port)
+
+
 def _other_ports(
     context: Context,
     destination: Destination,
@@ -117,13 +134,22 @@ def _other_ports(
     """The kernel redirects only the calls to the container's own addresses and open ports."""
     timeout = {"connect_timeout": duration(PATIENT_TIMEOUT)}
     yield Definition(CLUSTER, original_destination(OTHER_PORTS) | timeout)
-    chain = mesh_filter_chain(
-        context, destination, policy, name=OTHER_PORTS, cluster=OTHER_PORTS, added=added
-    )
-    _limit_connections(chain, max_connections)
     # a connection that was not redirected has the listener's own port
-    refused = [{"destination_port": bind.port}, {"prefix_ranges": prefix_ranges(LOOPBACK)}]
-    chains = [*({"filter_chain_match": each} for each in refused), chain]
+    chains: list[JSON] = [{"filter_chain_match": {"destination_port": bind.port}}]
+    for each in _by_port(destination, policy):
+        chain = mesh_filter_chain(
+            context, each, policy, name=OTHER_PORTS, cluster=OTHER_PORTS, added=added
+        )
+        _limit_connections(chain, max_connections)
+        if policy.allow_list is not None:  # revocation knows no ports, so a new list must drain
+            listed = version_of(str(policy.allow_list.ports_by_caller).encode())
+            chain["name"] = f"{each.resource('chain')}.{listed}"
+        at_port: JSON = {}
+        if each.port != UNNAMED_PORT:
+            at_port = chain["filter_chain_match"] = {"destination_port": each.port}
+        # Envoy matches the port first and never goes back, so each port refuses loopback itself
+        loopback = at_port | {"prefix_ranges": prefix_ranges(LOOPBACK)}
+        chains += [{"filter_chain_match": loopback}, chain]
     config = listener(context, OTHER_PORTS, bind, chains, inbound=True)
     config["listener_filters"] = [RESTORE_DESTINATION]
     # the denied never reach the TCP proxy's log

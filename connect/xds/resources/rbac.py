@@ -1,15 +1,16 @@
 """Intentions as RBAC filters, and as the allow-list of the TLS handshake.
 
-They decide as :func:`lictor.connect.intentions.match.decide` does. Every filter lists what is
-allowed, so whatever is not foreseen here is denied.
+They decide as :func:`lictor.connect.intentions.match.decide` does, narrowed by a container's label
+``lictor.allow``. Every filter lists what is allowed, so whatever is not foreseen here is denied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from lictor.connect.intentions.allow_label import DECLARED_PORT
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import (
     DEFAULT_NS,
@@ -59,9 +60,28 @@ class Decisions:
         providers = {each.name.lower(): each for each in (*self.providers, *newer.providers)}
         return Decisions(named, both(self.others, newer.others), tuple(providers.values()))
 
+    def only_for(self, sources: Iterable[str]) -> Decisions:
+        """The same access for ``sources``, and none for any other source."""
+        named = {source: self.named.get(source, self.others) for source in sources}
+        return Decisions(named, Access(None, allows_rest=False), self.providers)
+
     @classmethod
-    def of(cls, policy: Policy, service: str) -> Decisions:
-        """The decisions of ``policy`` for the destination ``service``."""
+    def of(cls, policy: Policy, service: str, port: int = DECLARED_PORT) -> Decisions:
+        """The decisions of ``policy`` for calls to ``port`` of the destination ``service``."""
+        decisions, allow_list = cls._of_intentions(policy, service), policy.allow_list
+        if allow_list is None or allow_list.is_public(port):
+            return decisions
+        listed = allow_list.ports_by_caller
+        return decisions.only_for(name for name in listed if not allow_list.refusal(name, port))
+
+    @classmethod
+    def at_any_port(cls, policy: Policy, service: str) -> Decisions:
+        """As :meth:`of`, for every source that the label admits at some port."""
+        decisions, allow_list = cls._of_intentions(policy, service), policy.allow_list
+        return decisions if allow_list is None else decisions.only_for(allow_list.ports_by_caller)
+
+    @classmethod
+    def _of_intentions(cls, policy: Policy, service: str) -> Decisions:
         rules = matching(() if policy.closed else policy.rules, by="destination", name=service)
         allow = policy.default_allow and not policy.closed
         entries = {(each.destination == WILDCARD, each.destination_ns): each for each in rules}

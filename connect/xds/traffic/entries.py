@@ -12,6 +12,7 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
     TcpUpstreamConnected,
 )
 
+from lictor.connect.intentions.allow_label import DECLARED_PORT
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
 from lictor.connect.intentions.path_patterns import pattern_of
 from lictor.connect.traffic.paths import grpc_pattern
@@ -162,7 +163,9 @@ class Traffic:
                 self.service,
                 now=wall,
                 allowed=not denied,
-                rule=DENIED if denied else ALLOWED,
+                rule=(observer.label_refusal(source, self.service) or DENIED)
+                if denied
+                else ALLOWED,
                 protocol=self.protocol,
                 method=method,
                 path=path,
@@ -218,15 +221,16 @@ class Traffic:
             source, result = fields.refused_peer(common), "denied"
         if not source:
             return
-        allowed = result != "denied"
+        allowed, port = result != "denied", DECLARED_PORT
         if self._redirected_to:
+            port = common.downstream_local_address.socket_address.port_value
             observer.ports.note(common, is_connected=result == "ok")
-        rule = ALLOWED if allowed else DENIED
+        rule = ALLOWED if allowed else observer.label_refusal(source, service, port) or DENIED
         self.flows.note(source, service, now=wall, allowed=allowed, rule=rule)
         key: Key = (source, service, "inbound", "tcp", "", None)
         observer.counters.count(key, result, None)
         if observer.tap.taps:
-            _tap_connection(common, observer, key, result)
+            _tap_connection(common, observer, key, result, port)
 
     def _inbound_bytes(self, entry: Any, observer: Observer) -> None:
         """Count a short connection's bytes, whose end a calling Envoy does not log."""
@@ -297,13 +301,15 @@ class Traffic:
         observer.tap.offer(record)
 
 
-def _tap_connection(common: Any, observer: Observer, key: Key, result: str) -> None:
+def _tap_connection(
+    common: Any, observer: Observer, key: Key, result: str, port: int = DECLARED_PORT
+) -> None:
     source, destination, direction, _, _, target = key
     is_outgoing = direction == "outbound" and not observer.is_gateway
     service, subset, _ = target or NO_TARGET
     intention = ""
     if direction == "inbound":
-        intention = observer.intention(source, destination, allowed=result != "denied")
+        intention = observer.intention(source, destination, port, allowed=result != "denied")
     record = TappedRequest(
         time=fields.start_time(common),
         source=source if direction == "inbound" or is_outgoing else "",

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.intentions.allow_label import DECLARED_PORT
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxycfg.snapshot import Policy, Upstream
 from lictor.connect.traffic.paths import PathCounters
@@ -67,7 +68,14 @@ class Observer:
         if self.is_gateway or direction in self.tap.directions:
             self.tap.note_loss()
 
-    def intention(self, source: str, service: str, *, allowed: bool) -> str:
+    def label_refusal(self, source: str, service: str, port: int = DECLARED_PORT) -> str:
+        """Why the label ``lictor.allow`` denies ``source`` at ``port``; empty if it does not."""
+        policy = self._policies.get(service)
+        return policy.allow_list.refusal(source, port) if policy and policy.allow_list else ""
+
+    def intention(
+        self, source: str, service: str, port: int = DECLARED_PORT, *, allowed: bool
+    ) -> str:
         """The rule that decides for ``source``; empty if it cannot have given that verdict.
 
         Envoy does not log the rule, and the intentions may have changed since the request.
@@ -76,7 +84,9 @@ class Observer:
             return ""
         if service not in self._filters:
             self._filters[service] = RBACFilter(self._policies[service], service)
-        found = self._filters[service].admit(source)
+        found = self._filters[service].admit(source, port)
+        if found.is_by_label:
+            return "" if allowed else found.summary
         if found.verdict is None or not (found.verdict.blind or found.allowed == allowed):
             return ""
         return replace(found, allowed=allowed).summary

@@ -13,6 +13,7 @@ from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, ChainResolver, Node, Target
 from lictor.connect.discovery.config_entries import EnvoyExtension, MeshSettings
 from lictor.connect.discovery.traffic_entries import LoadBalancer, Subset
+from lictor.connect.intentions.allow_label import CONFIG_KEY, AllowList
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
 from lictor.connect.proxycfg.neighbors import Neighbors
@@ -325,3 +326,50 @@ def test_a_containers_port_is_reported_while_it_keeps_failing(
     found = [(it.proxy_id, it.port) for it in observer.ports.lasting()]
     assert found == [("1", 9000)] * is_reported
     assert len(observer.counters.drain(now=now).edges) == edges
+
+
+def labelled(label, *rules):
+    allow_list = AllowList.of_proxy({CONFIG_KEY: label}, {}, APP.port)
+    return parts(policy=Policy(rules=rules, default_allow=True, allow_list=allow_list))
+
+
+def shakes_hands(found, port):
+    """The callers that the TLS handshake of the filter chain for ``port`` admits."""
+    by_port = {
+        chain.get("filter_chain_match", {}).get("destination_port"): chain
+        for chain in found[LISTENER, INBOUND].config["filter_chains"]
+        if "transport_socket" in chain
+    }
+    socket = json.dumps(by_port.get(port, by_port[None])["transport_socket"])
+    secret = found[SECRET, re.search(r'"(lictor\.peers[^"]*)"', socket)[1]].config
+    patterns = [json.loads(it) for it in re.findall(r'"regex": ("[^"]*")', json.dumps(secret))]
+    callers = ("web", "prometheus", "blog")
+    return {name for name in callers if any(re.fullmatch(it, uri(name)) for it in patterns)}
+
+
+def test_the_handshake_admits_a_caller_only_at_the_ports_of_its_label():
+    deny = Rule(source="blog", destination="db", action="deny")
+    given = labelled("web, prometheus:9187, blog:9187, prometheus:15006", deny)
+    found = resources(given)
+    assert shakes_hands(found, 9187) == {"web", "prometheus"}
+    assert shakes_hands(found, 7) == shakes_hands(found, 15006) == {"web"}
+    assert not shakes_hands(resources(labelled("")), 7)
+    compiler = Compiler()
+    compiler.update(given)
+    assert not compiler.unsupported
+
+
+def test_a_named_port_is_still_refused_on_loopback():
+    listed = resources(labelled("web:9187"))[LISTENER, INBOUND].config["filter_chains"]
+    refused = [chain["filter_chain_match"] for chain in listed if not chain.get("filters")]
+    assert {it.get("destination_port") for it in refused if "prefix_ranges" in it} == {None, 9187}
+
+
+def test_a_changed_label_drains_the_other_ports_and_a_changed_intention_does_not():
+    def listener_of(*arguments):
+        return resources(labelled(*arguments))[LISTENER, INBOUND].config["filter_chains"]
+
+    before = listener_of("web, api:9187")
+    assert listener_of("web, api:9187", replace(ALLOW, action="deny")) == before
+    after = listener_of("web:9187, api:9187")
+    assert not [chain for chain in before if chain.get("filters") and chain in after]
