@@ -127,6 +127,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "protocol-mismatch": traffic.wrong_protocols,
         "traffic-failing": traffic.failing_edges,
         "traffic-denied": traffic.denied_edges,
+        "container-label-denied": traffic.denied_by_labels,
         "rollout-abandoned": rollouts.abandoned,
     },
     "datacenters": {
@@ -180,6 +181,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "protocol-mismatch": _CATALOG,
     "traffic-failing": _CATALOG,
     "traffic-denied": (*_CATALOG, "intentions"),
+    "container-label-denied": (*_CATALOG, "intentions"),
     "rollout-abandoned": ("service",),
 }
 """The checks of lists that ACLs filter. Each passes only if the token reads all of these."""

@@ -1,4 +1,4 @@
-"""The doctor's checks of the ports of the labelled containers and the pods in the mesh."""
+"""Who can call the ports of the mesh's containers and pods, and the doctor's checks of them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from lictor.connect.intentions.allow_label import DECLARED_PORT, AllowList
 from lictor.connect.intentions.match import WILDCARD, Rule, decide
 from lictor.connect.records import CONTAINER_NAME, POD_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
 from lictor.registry.limits.budget import metered
@@ -45,6 +46,57 @@ def containers_in(instances: Iterable[CheckServiceNode]) -> Iterator[Container]:
             if each.service.kind == PROXY and (name := (each.service.meta or {}).get(key)):
                 service = each.service.proxy.destination_service_name
                 yield Container(kind, name, each.node.name, service, each)
+
+
+class Refusal(NamedTuple):
+    """What the labels of a service's instances say to one call."""
+
+    reason: str = ""
+    """Which containers deny the call, and why; empty if none does."""
+    is_total: bool = False
+    """Whether every instance denies the call."""
+
+
+class AllowLabels:
+    """The label ``lictor.allow`` of each instance in the mesh, by service."""
+
+    def __init__(self, instances: Iterable[CheckServiceNode]) -> None:
+        self._lists: dict[str, list[tuple[str, AllowList | None]]] = defaultdict(list)
+        for service in (instance.service for instance in metered(instances)):
+            proxy, meta = service.proxy, service.meta or {}
+            if service.kind == PROXY:
+                allow_list = AllowList.of_proxy(proxy.config or {}, meta, proxy.local_service_port)
+                container = meta.get(CONTAINER_NAME, service.id)
+                self._lists[proxy.destination_service_name.lower()].append((container, allow_list))
+            elif service.connect.native:
+                self._lists[service.name.lower()].append((service.id, None))
+
+    def of(self, service: str) -> list[AllowList | None]:
+        """The label of each instance of ``service``; ``None`` for an instance without one."""
+        return [allow_list for _, allow_list in self._lists.get(service.lower(), ())]
+
+    def refusal(self, source: str, destination: str, port: int = DECLARED_PORT) -> Refusal:
+        """The decision of the labels on a call to ``port``."""
+        instances = self._lists.get(destination.lower(), ())
+        containers: dict[str, list[str]] = defaultdict(list)
+        for container, allow_list in metered(instances):
+            if allow_list is not None and (reason := allow_list.refusal(source, port)):
+                containers[reason].append(container)
+        if not containers:
+            return Refusal()
+        reason, names = min(containers.items())
+        is_total = sum(map(len, containers.values())) == len(instances)
+        return Refusal(f"on {first_names(names)}, {reason}", is_total)
+
+    def excludes(self, source: str, destination: str) -> bool:
+        """Whether every instance of ``destination`` denies ``source`` at every port."""
+        lists = self.of(destination)
+        return bool(lists) and all(
+            allow_list is not None
+            and source not in allow_list.ports_by_caller
+            and bool(allow_list.refusal(source))
+            for allow_list in metered(lists)
+        )
 
 
 def failing_ports(facts: Facts) -> Iterator[Finding]:

@@ -74,6 +74,7 @@ FAULTS: Final = {
     "protocol-mismatch": "The mesh does not use the protocol that a service speaks",
     "traffic-failing": "Calls between two services are failing",
     "traffic-denied": "Intentions are denying a service's requests",
+    "container-label-denied": "A container's label lictor.allow denies a caller",
     "rollout-abandoned": "A rollout was left unfinished",
     "datacenter-unreachable": "A datacenter does not answer",
     "primary-mismatch": "Datacenters name different primaries",

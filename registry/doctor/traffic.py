@@ -10,14 +10,15 @@ from typing import Final
 
 from lictor.connect.discovery.route_labels import router_labels
 from lictor.connect.discovery.traffic_entries import ServiceRouter
+from lictor.connect.intentions.allow_label import LABEL, UNNAMED_PORT
 from lictor.connect.traffic.telemetry import PLAINTEXT, Edge
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
-from .calls import ListedEntries
+from .calls import ListedEntries, backends, branches, upstreams
 from .cluster import MAX_NAMES, first_names
-from .containers import containers_in, failing_ports
+from .containers import AllowLabels, containers_in, failing_ports
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
@@ -92,7 +93,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             explain = command_line("lictor intention explain {} {}", caller, callee)
             yield error(
                 subject,
-                f"{count}, and intentions denied {onward.denied} calls from {caller} to {callee}",
+                f"{count}, and the mesh denied {onward.denied} calls from {caller} to {callee}",
                 f"If {quote(caller)} needs {quote(callee)}, `{explain}` names the rule to change. "
                 "Otherwise tap the calls, and read the application's logs.",
             )
@@ -152,16 +153,54 @@ def wrong_protocols(facts: Facts) -> Iterator[Finding]:
 def denied_edges(facts: Facts) -> Iterator[Finding]:
     """The permissions of intentions allow the requests that services make."""
     rules = RuleIndex(facts)
+    labels = AllowLabels(() if isinstance(facts.instances, Unknown) else facts.instances)
     for edge in metered(known(facts.traffic).edges):
-        is_notable = edge.denied >= max(MIN_REQUESTS, NOTABLE * edge.requests)
+        if edge.denied < max(MIN_REQUESTS, NOTABLE * edge.requests):
+            continue
+        if edge.protocol == "http" and labels.refusal(edge.source, edge.destination).is_total:
+            continue  # its requests never reach the permissions
         # a caller that is denied as a whole is a fault only if it is declared: upstream-denied
-        if is_notable and rules.verdict(edge.source, edge.destination).layer == 7:
+        if rules.verdict(edge.source, edge.destination).layer == 7:
             yield (error if edge.denied >= NEARLY_ALL * edge.requests else warning)(
                 f"{edge.source} => {edge.destination}",
                 f"the permissions of its intention denied {edge.denied} of {_recent(edge)}",
                 REQUESTS_DENIED if edge.protocol == "http" else CONNECTIONS_DENIED,
             )
     _require_all_edges(facts)
+
+
+def denied_by_labels(facts: Facts) -> Iterator[Finding]:
+    """The labels of containers admit the calls that services make or declare."""
+    rules, labels = RuleIndex(facts), AllowLabels(known(facts.instances))
+    reported: set[tuple[str, str]] = set()
+    for call, branch in branches(facts, [*upstreams(facts), *backends(facts)]):
+        target = branch.targets[0]
+        pair = (call.source, target.service)
+        refusal = labels.refusal(*pair)
+        if refusal.reason and target.datacenter == facts.datacenter and pair not in reported:
+            reported.add(pair)
+            yield (error if refusal.is_total else warning)(
+                " => ".join(pair), f"the declared call is denied: {refusal.reason}", _add(*pair)
+            )
+    for edge in metered(known(facts.traffic).edges):
+        pair = (edge.source, edge.destination)
+        if not edge.denied or pair in reported:  # one denial counts: a job may try only once
+            continue
+        verdict, reason = rules.verdict(*pair), labels.refusal(*pair).reason
+        if edge.protocol != "http" and verdict.allowed:  # the figures do not say at which port
+            reason = labels.refusal(*pair, UNNAMED_PORT).reason
+        if reason and verdict.access.allows_any:
+            reported.add(pair)
+            cause = f"{edge.denied} of {_recent(edge)} were denied: {reason}"
+            yield warning(" => ".join(pair), cause, _add(*pair))
+    _require_all_edges(facts)
+
+
+def _add(source: str, destination: str) -> str:
+    return (
+        f"If {quote(source)} needs these calls, add it or its port to the label {LABEL} of "
+        f"{quote(destination)}, and create those containers again."
+    )
 
 
 def unreached_instances(facts: Facts) -> Iterator[Finding]:

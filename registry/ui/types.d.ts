@@ -232,6 +232,7 @@ interface ConfigEntry {
 interface IntentionExplanation {
   Allowed: boolean;
   Reason: string;
+  Label?: string;
   Considered: { Rule: Intention; Applies: boolean; Decides: boolean }[];
 }
 

@@ -48,7 +48,7 @@ class Considered(msgspec.Struct, frozen=True, rename="pascal"):
 
     @property
     def outcome(self) -> str:
-        """Its effect on the decision."""
+        """Its effect on the decision. A label can shadow it too."""
         if self.decides:
             return "decides"
         return "shadowed" if self.applies else "does not match"
@@ -61,6 +61,7 @@ class Explanation(msgspec.Struct, frozen=True, rename="pascal"):
     reason: str
     index: int
     considered: tuple[Considered, ...] = ()
+    unseen: str = ""
 
 
 intention = Group(
@@ -275,6 +276,7 @@ def check(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
 @flag("-path", TEXT, "Explain an HTTP request for this path.", default="")
 @flag("-method", TEXT, "The request's method; GET by default with -path or -header.", default="")
 @flag("-header", TEXT, "A header of the request, name:value. May be repeated.", multiple=True)
+@flag("-port", TEXT, "The port of a container, if it is not the declared one.", default="")
 @format_flag
 def explain(
     agent: HTTPClient,
@@ -282,6 +284,7 @@ def explain(
     path: str,
     method: str,
     header: tuple[str, ...],
+    port: str,
     format: str,
 ) -> int:
     """Prints whether SRC may connect to DST, and which intention decides.
@@ -294,6 +297,10 @@ def explain(
     For an HTTP service, explain a request:
 
     $ lictor intention explain -path=/admin -method=POST -header=x-user:eve web db
+
+    A container's label lictor.allow can deny a call too, at some ports or at all:
+
+    $ lictor intention explain -port=9187 prometheus db
     """
     as_json = wants_json(format)
     if len(args) != 2:
@@ -304,6 +311,7 @@ def explain(
         "path": path or None,
         "method": method or None,
         "header": list(header) or None,
+        "port": port or None,
     }
     with error_prefix("Error explaining the connection", code=NONE_FOUND):
         answer = agent.get(EXPLAIN, query)
@@ -314,6 +322,7 @@ def explain(
     facts = [
         ["Decision:", "Allowed" if found.allowed else "Denied"],
         ["Reason:", found.reason],
+        *([["Not checked:", found.unseen]] if found.unseen else []),
         ["Read at index:", str(found.index)],
     ]
     echo_block(columns(facts))

@@ -13,6 +13,7 @@ from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.intentions.allow_label import LABEL
 from lictor.process.errors import error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
@@ -23,9 +24,20 @@ SUGGEST: Final = "/v1/lictor/intentions/suggest"
 INCOMPLETE: Final = 2
 """The exit code when calls may be missing, so that the others are not denied."""
 
+NO_DENY: Final = "so no deny of all other calls is added. -force adds it anyway."
+NO_LABELS: Final = "so no labels are printed, since they deny all other calls. -force prints them."
+
 _SET_BY_SERVERS: Final = frozenset(
     {"CreateIndex", "ModifyIndex", "Precedence", "Type", "LegacyID", "LegacyMeta"}
 )
+
+
+class Label(msgspec.Struct, frozen=True, rename="pascal"):
+    """A suggested label for the containers of a service."""
+
+    service: str
+    containers: list[str]
+    allow: str
 
 
 class Suggestion(msgspec.Struct, frozen=True, rename="pascal"):
@@ -34,13 +46,15 @@ class Suggestion(msgspec.Struct, frozen=True, rename="pascal"):
     entries: list[dict[str, Any]]
     notes: list[str]
     risks: list[str]
+    labels: list[Label] | None = None
 
 
 @command("suggest", http=Http.SERVER, summary="Print intentions that allow only the calls in use")
 @flag("-since", TEXT, "Only flows seen within this time, such as 24h; at least 30s.", default="")
 @flag("-force", BOOL, "Deny all other calls even if some calls may be missing.")
+@flag("-labels", BOOL, "Print a label lictor.allow for each service of containers, and no entries.")
 @format_flag
-def suggest(agent: HTTPClient, since: str, force: bool, format: str) -> int:
+def suggest(agent: HTTPClient, since: str, force: bool, labels: bool, format: str) -> int:
     """Prints entries that allow the calls that were seen or declared, and deny all others.
 
     It writes nothing. The entries keep the intentions that exist, except an allow
@@ -50,28 +64,46 @@ def suggest(agent: HTTPClient, since: str, force: bool, format: str) -> int:
     $ lictor apply intentions.hcl
 
     If calls may be missing, it says why, leaves out the deny, and exits 2.
+    It names each container in the mesh from which it has seen no call.
+
+    To keep each container's callers in its Compose file instead:
+
+    $ lictor intention suggest -labels
     """
     as_json = wants_json(format)
     with error_prefix("Error suggesting intentions"):
-        answer = agent.get(SUGGEST, {"since": since or None, "force": "" if force else None})
-        found = answer.decode(Suggestion)
+        query = {
+            "since": since or None,
+            "force": "" if force else None,
+            "labels": "" if labels else None,
+        }
+        found = agent.get(SUGGEST, query).decode(Suggestion)
         with parsing_response():
             entries = [
                 _written(it) | {"Sources": [*map(_written, it["Sources"])]} for it in found.entries
             ]
     remarks = [*(f"Note: {it}" for it in found.notes), *(f"Warning: {it}" for it in found.risks)]
     if is_incomplete := bool(found.risks) and not force:
-        remarks.append("Warning: so no deny of all other calls is added. -force adds it anyway.")
+        remarks.append(f"Warning: {NO_LABELS if labels else NO_DENY}")
     if as_json:
-        echo_data(to_json(entries))
+        echo_data(to_json(msgspec.to_builtins(found.labels or []) if labels else entries))
     else:
-        echo(*(f"# {each}" for each in remarks), *_lines(entries))
+        lines = _label_lines(found.labels or []) if labels else _lines(entries)
+        echo(*(f"# {each}" for each in remarks), *lines)
     echo(*remarks, err=True)
     return INCOMPLETE if is_incomplete else 0
 
 
 def _written(fields: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if key not in _SET_BY_SERVERS}
+
+
+def _label_lines(labels: list[Label]) -> Iterator[str]:
+    """``labels`` as YAML, in the form of the services of a Compose file."""
+    for label in labels:
+        yield f"{quoted(label.service)}:  # {', '.join(label.containers)}"
+        yield "  labels:"
+        yield f"    {LABEL}: {quoted(label.allow)}"
 
 
 def _lines(entries: list[dict[str, Any]]) -> Iterator[str]:

@@ -18,11 +18,12 @@ NARROW = {
 }
 
 
-async def start(cluster, name, status="passing", **meta):
+async def start(cluster, name, status="passing", allow=None, upstreams=(), **meta):
     """Register a container as its sidecar does."""
     meta = {f"external-docker-{key}": it for key, it in (meta | {"name": f"shop-{name}-1"}).items()}
     proxy = {"DestinationServiceName": name, "LocalServicePort": 80, "Mode": "transparent"}
-    proxy["Config"] = {"bind_port": 21000}
+    proxy["Config"] = {"bind_port": 21000} | ({} if allow is None else {"lictor_allow": allow})
+    proxy["Upstreams"] = [{"DestinationName": it, "LocalBindPort": 9000} for it in upstreams]
     sidecar = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
     for service in ({"Service": name, "Port": 80}, sidecar):
         id_ = service["Service"]
@@ -154,3 +155,20 @@ async def test_permissions_break_the_other_ports_in_use(cluster, is_declared_fir
     assert [each["Effect"] for each in plan["Changes"]] == effects
     suggestion = await cluster.get("s0", "/v1/lictor/intentions/suggest")
     assert suggestion["Entries"][0]["Sources"][0]["Action"] == "allow"
+
+
+@simulated(1, **SAFE)
+async def test_a_label_is_named_only_if_it_is_the_cause_of_a_denial(cluster):
+    await start(cluster, "db", allow="web, eve:1, api:80")
+    await start(cluster, "job", upstreams=["db"])
+    await intend(cluster, "eve", "db", "deny")
+    for source in ("web", "eve", "api", "seed"):
+        await put(cluster, "lictor/proxies", received(source, "db", 1, Protocol="tcp", Denied=1))
+    found = (await findings(cluster))["container-label-denied"]
+    assert {finding["Subject"]: finding["Severity"] for finding in found} == {
+        "job => db": "error",
+        "api => db": "warning",
+        "seed => db": "warning",
+    }
+    for finding in found:
+        assert all(word in finding["Cause"] for word in ("lictor.allow", "shop-db-1"))

@@ -52,6 +52,7 @@ from lictor.registry.model.records import ServiceIntentions, SourceIntention
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4
 
+from .allow_labels import read_refusal
 from .bodies import CONSUL, IntentionBody, problems
 from .responses import Intention, intentions, intentions_from, most_specific
 
@@ -280,7 +281,11 @@ async def check_intention(request: Request) -> Reply[IntentionCheck]:
         source_ns=pair.source_ns,
         destination_ns=pair.destination_ns,
     )
-    return Reply.of({"Allowed": verdict.allowed})
+    if not verdict.allowed:
+        return Reply.of({"Allowed": False})
+    source = rules.qualified(pair.source, pair.source_ns)
+    label, _ = await read_refusal(request, source, pair.destination, pair.destination_ns)
+    return Reply.of({"Allowed": not label.is_total})
 
 
 # -- parts ----------------------------------------------------------------------------------------

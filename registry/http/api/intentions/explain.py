@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import MeshHTTP, RequestNormalization
@@ -13,6 +16,7 @@ from lictor.connect.discovery.request_normalization import (
 )
 from lictor.connect.intentions import match as rules
 from lictor.connect.intentions import paths, permissions
+from lictor.connect.intentions.allow_label import DECLARED_PORT, LABEL, MAX_PORT
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.permissions import Request as HTTPAsked
 from lictor.registry.acl.auth.provider_keys import load_key_set
@@ -28,8 +32,11 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions.mesh import ReadConfigEntry
 from lictor.registry.model.records import Record
 
+from .allow_labels import read_refusal
 from .crud import ends, matching_intentions, read_matching
 from .responses import Intention
+
+HIDDEN_INSTANCES: Final = f"the token may not read all instances, which may have a label {LABEL}"
 
 route = RouteTable(
     "lictor",
@@ -37,6 +44,7 @@ route = RouteTable(
         "path": ("string", "The request's path."),
         "method": ("string", "The request's method; GET by default."),
         "header": ("string", "A header of the request, `name:value`; may be repeated."),
+        "port": ("integer", "The port of a container that is called; its declared one by default."),
     },
 )
 
@@ -75,6 +83,12 @@ class IntentionExplanation(Record, frozen=True, kw_only=True):
     """The index at which the state was read."""
     considered: tuple[ConsideredIntention, ...]
     """The destination's intentions in evaluation order; the first that applies decides."""
+    label: str = ""
+    """Which containers deny the call by their label ``lictor.allow``, and why. The call is denied
+    if all instances do.
+    """
+    unseen: str = ""
+    """Why a label may deny the call although none is named."""
 
 
 @route(
@@ -85,12 +99,13 @@ class IntentionExplanation(Record, frozen=True, kw_only=True):
     namespaced=False,
     since="lictor",
     reads=Reads(history=True),
-    query=("source", "destination", "path", "method", "header"),
+    query=("source", "destination", "path", "method", "header", "port"),
 )
 async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     """Explain the decision on a connection, or on a request (``path``, ``method``, ``header``)."""
     about = ends(request)
     request.require("intentions", about.destination, "read")
+    port = _port(request)
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     http_request, ambiguous, rejected = await _http_request(request)
@@ -118,28 +133,53 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         jwt_refusal=tokens.refusal if tokens else None,
     )
     refusal = rejected or _refusal(access, seen, ambiguous=ambiguous)
+    source = rules.qualified(about.source, about.source_ns)
+    label, has_hidden = await read_refusal(
+        request, source, about.destination, about.destination_ns, port
+    )
+    allowed = verdict.allowed and not refusal
+    reason = refusal or verdict.reason + (unloaded if verdict.jwt_refusal else "")
+    is_by_label = allowed and label.is_total
+    if is_by_label:
+        reason = label.reason
+    elif label.reason:
+        reason += f"; {'but' if allowed else 'and'} {label.reason}"
     considered = [
         ConsideredIntention(
             rule=rule,
             applies=rules.applies_to(rule, about.source_ns, about.source),
-            decides=rule is verdict.rule or (not refusal and _decides_rest(rule, verdict)),
+            decides=not is_by_label
+            and (rule is verdict.rule or (not refusal and _decides_rest(rule, verdict))),
         )
         for rule in found
     ]
     return Reply.of(
         IntentionExplanation(
-            source=rules.qualified(about.source, about.source_ns),
+            source=source,
             destination=rules.qualified(about.destination, about.destination_ns),
             request=http_request,
-            allowed=verdict.allowed and not refusal,
-            reason=refusal or verdict.reason + (unloaded if verdict.jwt_refusal else ""),
+            allowed=allowed and not is_by_label,
+            reason=reason,
             precedence=verdict.precedence,
             layer=verdict.layer,
-            permission=None if refusal else verdict.permission,
+            permission=None if refusal or is_by_label else verdict.permission,
             index=verdict.index,
             considered=tuple(considered),
+            label=label.reason,
+            unseen=HIDDEN_INSTANCES if has_hidden else "",
         )
     )
+
+
+def _port(request: Request) -> int:
+    """The value of ``?port``."""
+    if not (text := request.query.get("port")):
+        return DECLARED_PORT
+    if not re.fullmatch("[0-9]{1,5}", text) or not 0 < int(text) <= MAX_PORT:
+        raise bad_request(f"port {quoted(text[:64])} is not a number from 1 to {MAX_PORT}")
+    if request.query.any("path", "method", "header"):
+        raise bad_request("only the declared port has HTTP requests: omit the port, or the request")
+    return int(text)
 
 
 def _decides_rest(rule: Intention, verdict: rules.Verdict) -> bool:

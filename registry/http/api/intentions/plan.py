@@ -21,6 +21,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.compat import json_decode
 from lictor.registry.config_entries.bodies import IntentionsBody
 from lictor.registry.config_entries.validation import kind_of, read_intentions
+from lictor.registry.doctor.containers import AllowLabels
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.http.api.mesh.config import as_entry, decoding_entries
 from lictor.registry.http.routing.options import check_datacenter
@@ -112,7 +113,12 @@ def _plan(
     def is_drafted(destination: str) -> bool:
         return WILDCARD in drafted or destination.lower() in drafted
 
-    flows = merge_flows(it for it in usage.expected_flows() if is_drafted(it.destination))
+    labels = AllowLabels(usage.instances)  # no intention opens or breaks a call that they deny
+    flows = merge_flows(
+        flow
+        for flow in usage.expected_flows()
+        if is_drafted(flow.destination) and not labels.excludes(*flow.pair)
+    )
     declared = [each for each in usage.declared() if any(map(is_drafted, each.targets))]
     # entries for other destinations are irrelevant
     concerned = {flow.destination.lower() for flow in flows} | {WILDCARD}
@@ -128,7 +134,12 @@ def _plan(
         index=index,
         judged=len(flows),
         changes=tuple(replace(it, open=opened.get((it.source, it.destination), 0)) for it in seen),
-        declared=tuple(it for it in needed if acl.allows("intentions", it.destination, "read")),
+        declared=tuple(
+            change
+            for change in needed
+            if acl.allows("intentions", change.destination, "read")
+            and not labels.refusal(change.source, change.destination).is_total
+        ),
         unseen=tuple(usage.unseen),
         unknown_added=_unknown(usage, acl, drafted.values(), replaced),
         unknown_removed=_unknown(usage, acl, replaced, drafted.values()),

@@ -7,6 +7,7 @@ Invariant
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -21,6 +22,7 @@ from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.doctor.calls import Call
+from lictor.registry.doctor.cluster import first_names
 from lictor.registry.doctor.containers import containers_in
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -32,15 +34,18 @@ from lictor.registry.model.questions.mesh import ListIntentions
 from lictor.registry.model.records import Record, ServiceIntentions, SourceIntention
 
 from .responses import intentions
+from .suggested_labels import SuggestedLabel, suggest_labels
 from .usage import SINCE, Usage, read_usage
 
 ALLOW: Final = "allow"
+NO_CALLS: Final = "no call was seen or declared"
 
 route = RouteTable(
     "lictor",
     {
         "since": ("duration", SINCE),
         "force": ("flag", "Deny all other calls even if there are ``Risks``."),
+        "labels": ("flag", "Suggest labels ``lictor.allow`` for containers, and no entries."),
     },
 )
 
@@ -54,6 +59,10 @@ class Suggestion(Record, frozen=True, kw_only=True):
     """What to review: how far back the flows go, and calls that were left out or never seen."""
     risks: tuple[str, ...]
     """Why a deny of all other calls could break some. Without ``?force``, it is then left out."""
+    labels: tuple[SuggestedLabel, ...] = ()
+    """With ``?labels``: one for each service of containers. A label denies all other calls, so
+    there are none if there are ``Risks``, unless ``?force`` is given.
+    """
 
 
 @route(
@@ -64,7 +73,7 @@ class Suggestion(Record, frozen=True, kw_only=True):
     reads=VALIDATES_OPTIONS,
     namespaced=False,
     since="lictor",
-    query=("since", "force"),
+    query=("since", "force", "labels"),
 )
 async def suggest_intentions(request: Request) -> Reply[Suggestion]:
     """Suggest entries that allow the calls that were seen or declared, and deny the others."""
@@ -72,7 +81,7 @@ async def suggest_intentions(request: Request) -> Reply[Suggestion]:
     request.require("intentions", WILDCARD, "read")  # its entry can deny any call
     current = await request.server.read(ListIntentions(), mode=request.read_options.mode)
     found = await request.offload(
-        _suggest,
+        _suggest_labels if "labels" in request.query else _suggest_entries,
         await read_usage(request),
         current.value,
         request.authorizer,
@@ -82,7 +91,7 @@ async def suggest_intentions(request: Request) -> Reply[Suggestion]:
     return Reply.of(found)
 
 
-def _suggest(
+def _suggest_entries(
     usage: Usage,
     current: Sequence[ServiceIntentions],
     acl: Authorizer,
@@ -92,22 +101,91 @@ def _suggest(
 ) -> Suggestion:
     seen, possible = _pairs(usage)
     draft = _Draft(current, default_allow=default_allow)
-    for pair in ordered(seen | possible):
-        is_named = all(name and WILDCARD not in name for name in pair)
-        if is_named and is_allowed(acl, "intentions", pair[1], "read"):
-            draft.allow(*pair, is_seen=pair in seen)
+    for pair in _readable(seen | possible, acl):
+        draft.allow(*pair, is_seen=pair in seen)
     risks = [*usage.unseen, *draft.risks]
     if not (seen or possible):
-        risks.append("no call was seen or declared")
+        risks.append(NO_CALLS)
     draft.close(denies=force or not risks)
+    notes = _notes(usage, seen, draft.notes)
+    return Suggestion(entries=tuple(draft.entries()), notes=notes, risks=tuple(risks))
+
+
+def _suggest_labels(
+    usage: Usage,
+    current: Sequence[ServiceIntentions],
+    acl: Authorizer,
+    *,
+    default_allow: bool,
+    force: bool,
+) -> Suggestion:
+    seen, possible = _pairs(usage)
+    rules = Rules(intentions(current))
+    calls = [
+        pair
+        for pair in _readable(seen | possible, acl)
+        if rules.decide(*pair, default_allow=default_allow).access.allows_any
+    ]
+    labels, omissions = suggest_labels(usage.instances, calls)
+    risks = [*usage.unseen, *omissions]
+    if not (seen or possible):
+        risks.append(NO_CALLS)
+    remarks = ["flows have no ports, so a new caller is listed for all ports"]
+    if not labels:
+        remarks = ["no container is in the mesh"]
+    services = {label.service for label in labels}
+    remarks += (_unseen(*pair) for pair in calls if pair not in seen and pair[1] in services)
+    return Suggestion(
+        entries=(),
+        notes=_notes(usage, seen, remarks),
+        risks=tuple(risks),
+        labels=tuple(labels) if force or not risks else (),
+    )
+
+
+def _readable(pairs: set[Pair], acl: Authorizer) -> Iterator[Pair]:
+    """The calls between named services whose intentions the token may read, ascending."""
+    for pair in ordered(pairs):
+        is_named = all(name and WILDCARD not in name for name in pair)
+        if is_named and is_allowed(acl, "intentions", pair[1], "read"):
+            yield pair
+
+
+def _unseen(source: str, destination: str) -> str:
+    return f"{source} => {destination} was not seen, but an upstream or a route leads there"
+
+
+def _notes(usage: Usage, seen: set[Pair], remarks: Sequence[str]) -> tuple[str, ...]:
+    """The notes of every suggestion, around the ``remarks`` on this one."""
     period = "no flows are recorded for this period"
     if starts := [max(flow.first_seen, usage.since) for flow in usage.flows()]:
         period = f"the flows go back to {rfc3339(min(starts))}"
-    notes = [f"{period}; earlier calls are included only if they are declared", *draft.notes]
+    notes = [f"{period}; earlier calls are included only if they are declared", *remarks]
     notes += (
         f"{name} keeps only the targets that were seen" for name in sorted({*_open_ended(usage)})
     )
-    return Suggestion(entries=tuple(draft.entries()), notes=tuple(notes), risks=tuple(risks))
+    return (*notes, *_silent_callers(usage, seen))
+
+
+def _silent_callers(usage: Usage, seen: set[Pair]) -> Iterator[str]:
+    """A note on each service that may make calls, but has none in ``seen``.
+
+    A job that has exited is not in the catalog, so only its earlier flows can tell of it.
+    """
+    callers = {source for source, _ in metered(seen)}
+    containers: dict[str, set[str]] = defaultdict(set)
+    for container in containers_in(usage.instances):
+        containers[container.service].add(container.name)
+    for service in sorted(containers.keys() - callers):
+        yield (
+            f"no allowed call from {service} ({first_names(list(containers[service]))}) was seen; "
+            "if it makes calls, as at its start, add them"
+        )
+    earlier = {flow.source for flow in metered(usage.recorded) if flow.allowed}
+    for service in sorted(earlier - callers - containers.keys()):
+        yield f"{service} made calls only before this period; if it runs again, add them"
+    if containers:
+        yield "a container that has exited is known only by its recorded calls; check your jobs"
 
 
 def _open_ended(usage: Usage) -> Iterator[str]:
@@ -165,7 +243,7 @@ class _Draft:
             self.notes.append(f"{pair} is left out, because it is denied: {verdict.reason}")
             return
         if not is_seen:
-            self.notes.append(f"{pair} was not seen, but an upstream or a route leads there")
+            self.notes.append(_unseen(source, destination))
         required = verdict.access.jwt
         jwt = required[0] if required else None
         entry = self._entries.setdefault(destination.lower(), replace(_empty(destination), jwt=jwt))

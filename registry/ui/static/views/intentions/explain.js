@@ -13,14 +13,18 @@ import * as sources from "../../core/sources.js";
 import { serviceFields } from "./editor.js";
 import { actionBadge, intentionLink } from "./list.js";
 
-/** @param {IntentionExplanation["Considered"][number]} considered */
-function outcome({ Applies, Decides }) {
+/**
+ * @param {IntentionExplanation["Considered"][number]} considered
+ * @param {boolean} isByLabel
+ */
+function outcome({ Applies, Decides }, isByLabel) {
   if (Decides) return badge("decides", "info");
-  return h("span", { class: "muted" }, Applies ? "Matches, but a higher one decides" : "For another source");
+  const decider = isByLabel ? "the label" : "a higher one";
+  return h("span", { class: "muted" }, Applies ? `Matches, but ${decider} decides` : "For another source");
 }
 
 /** @param {IntentionExplanation} explanation */
-function decision({ Allowed, Reason, Considered }) {
+function decision({ Allowed, Reason, Label, Considered }) {
   return [
     notice(Allowed ? "good" : "bad", h("strong", {}, Allowed ? "Allowed: " : "Denied: "), Reason),
     Considered.length > 0 &&
@@ -30,7 +34,7 @@ function decision({ Allowed, Reason, Considered }) {
           { name: "In order of evaluation", cell: ({ Rule }) => intentionLink(Rule) },
           { name: "Action", cell: ({ Rule }) => actionBadge(Rule) },
           { name: "Precedence", cell: ({ Rule }) => Rule.Precedence, numeric: true },
-          { name: "Outcome", cell: outcome },
+          { name: "Outcome", cell: (considered) => outcome(considered, Label === Reason) },
         ],
         Considered,
       ),
@@ -40,13 +44,15 @@ function decision({ Allowed, Reason, Considered }) {
 /** @type {View} */
 export function explain(signal) {
   const { source, destination, fields } = serviceFields(signal, param("source"), param("destination"));
-  const [method, path, headers] = [
+  const [port, method, path, headers] = [
+    input(param("port"), { placeholder: "declared" }),
     input(param("method"), { placeholder: "GET" }),
     input(param("path"), { placeholder: "/" }),
     textarea(param("headers"), 2),
   ];
   const ends = () => ({ source: source.value, destination: destination.value });
   const request = () => ({
+    port: port.value || undefined,
     method: method.value || undefined,
     path: path.value || undefined,
     header: items(headers.value, /\n/),
@@ -62,10 +68,12 @@ export function explain(signal) {
         fields,
         row(field("Method", method), field("Path", path)),
         field("Headers", headers, "One on each line, as name: value."),
+        field("Port", port, "Only for a container with the label lictor.allow."),
       ],
       action: "Explain",
       command: () => lictor("intention explain", request(), source.value, destination.value),
-      submit: async () => navigate(here({ ...ends(), method: method.value, path: path.value, headers: headers.value })),
+      submit: async () =>
+        navigate(here({ ...ends(), port: port.value, method: method.value, path: path.value, headers: headers.value })),
     }),
   ];
 }
