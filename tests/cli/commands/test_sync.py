@@ -1,8 +1,11 @@
-"""The flags of ``lictor sync kubernetes``."""
+"""The flags of ``lictor sync``."""
+
+from unittest.mock import Mock
 
 import pytest
 from support.mentions import Mentions
 
+from lictor.connect.units.control import PARENT_MODULE
 from lictor.sync.options import Options
 
 
@@ -25,3 +28,21 @@ def test_a_manifest_with_exclusive_names_starts_the_same_sync(lictor, started):
 def test_exclusive_names_cannot_be_turned_off(lictor, started):
     outcome = lictor("sync", "kubernetes", "-exclusive-names=false")
     assert (outcome.code, outcome.stderr, started) == (1, Mentions("-allow-shared-name"), [])
+
+
+def test_the_image_of_the_sidecars_only_gets_a_warning(lictor, monkeypatch, agent):
+    monkeypatch.setattr("lictor.sync.docker.main.run_docker_sync", run := Mock())
+    assert lictor("sync", "docker", "-mesh").code == 0
+    outcome = lictor("sync", "docker", "-mesh", "-image=lictor")
+    assert (outcome.code, outcome.stderr) == (0, Mentions("-image"))
+    assert run.call_args_list[0] == run.call_args_list[1]
+
+
+@pytest.mark.parametrize(("user", "code"), [(0, 0), (1000, 1)])
+def test_only_root_becomes_the_parent_of_the_proxy(lictor, monkeypatch, tmp_path, user, code):
+    monkeypatch.setattr("os.geteuid", lambda: user)
+    monkeypatch.setattr("os.execv", execute := Mock())
+    monkeypatch.setattr("resource.setrlimit", Mock())
+    assert lictor("sync", "proxy", f"-data-dir={tmp_path}").code == code
+    commands = [call.args[1][-3:] for call in execute.call_args_list]
+    assert commands == ([] if code else [["-m", PARENT_MODULE, str(tmp_path)]])

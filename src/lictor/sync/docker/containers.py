@@ -120,7 +120,11 @@ class Container(_Object, frozen=True):
     @property
     def gateways(self) -> list[str]:
         """The host's addresses in its networks."""
-        found = {at for it in self.networks.values() for at in (it.gateway, it.ipv6_gateway)}
+        found = {
+            address
+            for network in self.networks.values()
+            for address in (network.gateway, network.ipv6_gateway)
+        }
         return sorted(found - {""})
 
     @property

@@ -94,7 +94,9 @@ class Desired:
         for each, reason in contenders(named, unnamed, registered, reported):
             del found[each.id]
             self.problems.append(Problem(each.name, reason))
-        self.instances = {it.service.id: it for each in found.values() for it in each}
+        self.instances = {
+            instance.service.id: instance for instances in found.values() for instance in instances
+        }
 
     def _requests(self, container: Container) -> list[labels.Request]:
         given = container.own_labels
@@ -163,13 +165,21 @@ def contenders(
     for name, unnamed in _by_name(by_default).items():
         reason = f"another Compose project also uses {name}: set lictor.service to another name"
         # a refusal lasts, or the name would change hands while its owner restarts
-        refused = {it.id for it in unnamed if Problem(it.name, reason) in reported}
-        others = [it for it in holders[name] if it.id not in refused]
-        unnamed_ids = {it.id for it in unnamed}
-        labelled = [it for it in others if it.id not in unnamed_ids]
-        owners = labelled or [it for it in others if it.id in registered] or others
-        projects = {it.compose("project") for it in owners}
-        yield from ((it, reason) for it in unnamed if {it.compose("project")} != projects)
+        refused = {
+            container.id for container in unnamed if Problem(container.name, reason) in reported
+        }
+        others = [container for container in holders[name] if container.id not in refused]
+        unnamed_ids = {container.id for container in unnamed}
+        labelled = [container for container in others if container.id not in unnamed_ids]
+        owners = (
+            labelled or [container for container in others if container.id in registered] or others
+        )
+        projects = {container.compose("project") for container in owners}
+        yield from (
+            (container, reason)
+            for container in unnamed
+            if {container.compose("project")} != projects
+        )
 
 
 def _by_name(named: Iterable[tuple[Container, str]]) -> dict[str, list[Container]]:

@@ -78,7 +78,11 @@ def find_home(engine: Engine, folder: Path) -> Home:
         details = None
     if match is None or details is None:
         return Home(_digest(str(folder)), is_container=False)
-    mounts = {Path(it.destination).resolve(): it.source for it in details.mounts or () if it.source}
+    mounts = {
+        Path(mount.destination).resolve(): mount.source
+        for mount in details.mounts or ()
+        if mount.source
+    }
     for place in (folder, *folder.parents):
         if place in mounts:
             return Home(_digest(str(mounts[place] / folder.relative_to(place))), is_container=True)

@@ -66,11 +66,11 @@ def requests(container: Container, config: Config, ports: Sequence[Port]) -> lis
     has_tcp = any(port.protocol == "tcp" for port in ports)
     found = []
     for port in ports:
-        own = groups.get(str(port.number), {})
-        if "ignore" in own:
+        for_port = groups.get(str(port.number), {})
+        if "ignore" in for_port:
             continue
         default = {"service": f"{name}-{port.number}" if len(ports) > 1 else name}
-        values = _as_labels(general) | default | _as_labels(own)
+        values = _as_labels(general) | default | _as_labels(for_port)
         if port.protocol == "udp":
             values["tags"] = f"{values.get('tags', '')},udp"
             if has_tcp:  # the check is meant for that port

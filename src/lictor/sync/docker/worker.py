@@ -118,7 +118,7 @@ class Worker:
         if self._mesh is not None:
             changes += self._mesh.mesh.dry_run()
             problems += self._mesh.mesh.state.problems
-            problems += (Problem(it.subject, it.reason) for it in self._mesh.gaps())
+            problems += (Problem(gap.subject, gap.reason) for gap in self._mesh.gaps())
         return report(changes, problems)
 
     def _succeeded(self, task: str) -> None:
