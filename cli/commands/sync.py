@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 from pathlib import Path
 from typing import Any, Final
 
@@ -105,11 +104,6 @@ def proxy(data_dir: str) -> None:
     """
     from lictor.connect.units.control import PARENT_MODULE
 
-    if os.geteuid() != 0:
-        raise Failure("Error: only root can enter the networks of containers")
-    # Not by `ulimits` in Compose: an engine with a lower limit would not start the container.
-    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     command = [*python_command(), "-m", PARENT_MODULE, str(Path(data_dir).resolve())]
     os.execv(command[0], command)  # noqa: S606 - so that the modules of the command line are freed
 

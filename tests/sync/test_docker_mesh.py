@@ -437,13 +437,13 @@ def test_a_list_without_the_network_mode_makes_no_unit_of_the_host(host):
     assert (host.names(), host.gaps()) == ([], ["web"])
 
 
-def test_a_container_that_cannot_be_inspected_is_a_gap_or_has_no_pid(host):
+def test_a_container_that_cannot_be_inspected_has_no_entry_until_it_can(host):
     plain = app("plain-1", {})
     host.apps, host.stuck = [WEB, plain], {WEB.id, plain.id}
     assert (host.names(), host.gaps()) == ([], ["web"])
-    assert [process.pid for process in host.sent[-1].outside] == [0]
+    assert host.sent[-1].outside == ()
     host.stuck = set()
-    assert (host.names(), host.gaps()) == (["web"], [])
+    assert (host.names(), host.gaps(), ids(host.sent[-1].outside)) == (["web"], [], {plain.id})
 
 
 def test_a_unit_stays_while_it_joins_a_network_and_cannot_be_inspected(host):

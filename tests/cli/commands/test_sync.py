@@ -38,11 +38,7 @@ def test_the_image_of_the_sidecars_only_gets_a_warning(lictor, monkeypatch, agen
     assert run.call_args_list[0] == run.call_args_list[1]
 
 
-@pytest.mark.parametrize(("user", "code"), [(0, 0), (1000, 1)])
-def test_only_root_becomes_the_parent_of_the_proxy(lictor, monkeypatch, tmp_path, user, code):
-    monkeypatch.setattr("os.geteuid", lambda: user)
+def test_the_proxy_command_becomes_the_parent(lictor, monkeypatch, tmp_path):
     monkeypatch.setattr("os.execv", execute := Mock())
-    monkeypatch.setattr("resource.setrlimit", Mock())
-    assert lictor("sync", "proxy", f"-data-dir={tmp_path}").code == code
-    commands = [call.args[1][-3:] for call in execute.call_args_list]
-    assert commands == ([] if code else [["-m", PARENT_MODULE, str(tmp_path)]])
+    assert lictor("sync", "proxy", f"-data-dir={tmp_path}").code == 0
+    assert execute.call_args.args[1][-3:] == ["-m", PARENT_MODULE, str(tmp_path)]

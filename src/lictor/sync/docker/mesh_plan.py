@@ -191,15 +191,15 @@ class Plan:
         return tuple(placed)
 
     def processes(self, containers: Iterable[Container]) -> tuple[Process, ...]:
-        """The processes of those ``containers`` that have a network of their own.
+        """The processes of those ``containers`` that are inspected and have their own network.
 
-        The pid is 0 for a container that the engine has failed to inspect.
+        The parent releases a container that it is never told of after a while.
         """
-        pids, errors = self._listing.pids, self._listing.errors
+        pids = self._listing.pids
         return tuple(
-            Process(container.id, pids.get(container.id, 0), container.id)
+            Process(container.id, pids[container.id], container.id)
             for container in containers
-            if not container.shares_network and (container.id in pids or container.id in errors)
+            if container.id in pids and not container.shares_network
         )
 
     def unreachable(self) -> Iterator[Container]:
@@ -217,8 +217,8 @@ class Plan:
     def gap(self, container: Container, cause: str) -> Gap:
         """The gap of an open ``container``, whose labels may be invalid."""
         name = container.own_labels.get("lictor.service") or container.default_name
-        service = labels.qualified(name, self._options.scope(container))
-        return Gap(container.name, service[:80], cause)
+        scope = "" if container in self.foreign else self._options.scope(container)
+        return Gap(container.name, labels.qualified(name, scope)[:80], cause)
 
 
 def _is_ignored(container: Container, image: Mapping[str, str] | None) -> bool:
