@@ -7,12 +7,11 @@ Invariants
     X3  Neither body is read while its earlier bytes are still buffered.
     X4  A retry sends every byte of the body that an earlier attempt sent.
     X5  A reply is marked as ``UNREACHED`` only if no attempt had a connection.
-    X6  No byte goes to a local callee's program before the callee has allowed the request.
 """
 
 from __future__ import annotations
 
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -24,7 +23,7 @@ from lictor.connect.proxycfg.snapshot import Address
 
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
 from .headers import HeaderEdits, returned, safe_trailers
-from .interfaces import NO_TIMEOUT, Callee, Counters, Refused, Route, Served
+from .interfaces import Counters, Refused, Route, Served
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
@@ -44,8 +43,6 @@ SMALL_WRITE: Final = 16 * 1024
 """Bytes. The kernel soon acknowledges a larger part of a response by itself."""
 MAX_INTERIM: Final = 8
 """Maximum 1xx responses before the final one."""
-HOLD_INTERVAL: Final = 0.05
-"""Seconds between attempts while a local callee waits for a new policy."""
 
 NO_UPSTREAM: Final = "no healthy upstream"
 OVERFLOW: Final = "upstream connect error or disconnect/reset before headers: overflow"
@@ -71,6 +68,9 @@ class Downstream(Protocol):
 
     def resume_body(self) -> None:
         """More of the request body can be forwarded."""
+
+    def skip_body(self) -> None:
+        """Discard an unread request body that has arrived whole, to keep the connection."""
 
     def refuse(self, refused: Refused) -> None:
         """Send a local reply; no response was started."""
@@ -123,13 +123,8 @@ class Exchange:
         self._latency: float | None = None
         self._sent_all = head.framing.empty
         self.tunnelling = False
-        self._callee: Callee | None = None
-        """Set while the attempt takes one hop."""
         self._onward = route
         """The route that the attempt's connection is for: a local callee's, or else ``route``."""
-        self._callee_timer: Timer | None = None
-        self._held_until: float | None = None
-        self._idle_limit = route.timeouts.idle
 
     @property
     def owner(self) -> object:
@@ -198,9 +193,6 @@ class Exchange:
                 last_chunk(safe_trailers(self._trailers, self._onward.guarded))
             )
         self._await_answer()
-        limit = self._onward.timeouts.response
-        if self._callee is not None and limit < NO_TIMEOUT and self._answer is None:
-            self._callee_timer = self._io.at(self._io.now + limit, partial(self._on_timeout, limit))
 
     def caller_drained(self) -> None:
         """The downstream's write buffer is empty."""
@@ -214,13 +206,13 @@ class Exchange:
             self._route.pool.cancel(self._checkout)
             self._checkout = None
         self._release_connection()
-        self._leave_callee(self._served.status or status, outcome, reason)
+        self._end_attempt(self._served.status or status, outcome, reason)
 
     def hang_up(self) -> None:
         """The downstream closed a tunnel cleanly."""
         self._stop_timers()
         self._release_connection(cut_off=False)
-        self._leave_callee(self._served.status)
+        self._end_attempt(self._served.status)
 
     # -- a connection ------------------------------------------------------------------------------
 
@@ -232,15 +224,12 @@ class Exchange:
             self._tried,
             self._route.hashed,
             allows_ejected=self._failure is Failure.NOT_CONNECTED,
-            way_to=self._route.callee_of and self._choose_callee,
         )
         self._route.pool.acquire(self._checkout)
 
     def _on_acquired(self, link: PooledConnection, choice: Choice[Key]) -> None:
         self._checkout = None
-        self._link, self._onward = link, self._route
-        if self._callee is not None and not self._enter(self._callee, link):  # X6
-            return
+        self._link = link
         self._served.is_sent = True
         self._note_endpoint(link.key)
         self._tried |= {choice.key}
@@ -266,11 +255,6 @@ class Exchange:
 
     def _on_unavailable(self, unavailable: Unavailable) -> None:
         self._checkout = None
-        if self._callee is not None:
-            if isinstance(refused := self._callee.decided, Refused) and unavailable.key:
-                self._on_callee_refusal(self._callee, unavailable.key, refused)
-                return
-            self._leave_callee(503, unavailable.outcome, unavailable.reason)
         if unavailable.key is not None:
             self._note_endpoint(unavailable.key)
             self._tried |= {unavailable.key}
@@ -331,61 +315,8 @@ class Exchange:
             self._try()
         return True
 
-    # -- a local callee ----------------------------------------------------------------------------
-
-    def _choose_callee(self, key: Key) -> Callee | None:
-        assert self._route.callee_of is not None
-        if self._callee is not None:  # the request has waited for a free connection
-            self._callee.withdraw()
-        callee = self._callee = self._route.callee_of(key)
-        if callee is not None:
-            callee.begin(self._route.head, self._served.client)
-        return callee
-
-    def _enter(self, callee: Callee, link: PooledConnection) -> bool:
-        """Have ``callee`` decide; return whether the request may be sent over ``link``."""
-        decided = callee.enter(link.channel)
-        if isinstance(decided, Refused):
-            self._release_connection(reusable=True, cut_off=False)
-            self._on_callee_refusal(callee, link.key, decided)
-            return False
-        self._onward = decided
-        if (limit := decided.timeouts.idle) is not None:
-            if self._idle is not None:
-                self._idle.cancel()
-            self._idle_limit, self._active_at = min(limit, self._idle_limit or limit), self._io.now
-            self._check_idle()
-        return True
-
-    def _on_callee_refusal(self, callee: Callee, key: Key, refused: Refused) -> None:
-        """Treat ``refused`` as the response that another host's proxy would have sent."""
-        now, policy = self._io.now, self._route.retry
-        self._held_until = refused.hold_until and (self._held_until or refused.hold_until)
-        if self._held_until and now < self._held_until:
-            callee.withdraw()
-            self._callee = None
-            self._served.attempts -= 1
-            self._waiting = self._io.at(now + HOLD_INTERVAL, self._try)
-            return
-        self._leave_callee(refused.status, refused.outcome, refused.reason)
-        self._served.is_sent = True
-        self._note_endpoint(key)
-        self._tried |= {key}
-        is_covered = policy is not None and policy.covers(refused.status, refused.headers)
-        if not (is_covered and self._retry(Failure.RESPONSE)):
-            self._refuse(replace(refused, outcome="ok", reason=self._route.reason))
-
-    def _leave_callee(self, status: int, outcome: str = "ok", reason: str = "") -> None:
-        """End the attempt at a local callee, after its connection was released."""
-        if (callee := self._callee) is not None:
-            self._callee = None
-            self._stop_callee_timer()
-            callee.end(self._served, status, outcome, reason)
-
-    def _stop_callee_timer(self) -> None:
-        if self._callee_timer is not None:
-            self._callee_timer.cancel()
-            self._callee_timer = None
+    def _end_attempt(self, status: int, outcome: str = "ok", reason: str = "") -> None:
+        """Called when an attempt is over, after its connection was released."""
 
     # -- the response ------------------------------------------------------------------------------
 
@@ -400,7 +331,7 @@ class Exchange:
             else:
                 self._read_body()
         except Malformed as error:
-            self._fail(502, "malformed", f"invalid response: {error.reason}")
+            self._fail_upstream(502, "malformed", f"invalid response: {error.reason}")
         if self._link is not None and not self._onward.is_to_proxy and len(content) < SMALL_WRITE:
             # A server with Nagle's algorithm holds the rest back until this is acknowledged. Its
             # callers may never keep a connection, and then do not meet that delay without us.
@@ -448,7 +379,7 @@ class Exchange:
             failure = Failure.UNREACHED_RESPONSE if is_marked else Failure.RESPONSE
             if self._retry(failure):  # it backs off, so the connection is still this one
                 self._release_connection(reusable=whole, cut_off=not whole)
-                self._leave_callee(head.status)
+                self._end_attempt(head.status)
                 return False
         if is_marked and self._on_unreached(self._link.key, head.status):
             return False
@@ -480,7 +411,6 @@ class Exchange:
     def _begin_answer(self, head: ResponseHead) -> None:
         if not self._route.timeouts.spans_body or head.status == 101:
             self._stop_timer()
-        self._stop_callee_timer()
         self._answer = head
         self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
@@ -533,7 +463,7 @@ class Exchange:
             self._caller.write(LAST_CHUNK)
         self._stop_timers()
         self._release_connection(reusable=reusable, cut_off=False)
-        self._leave_callee(self._answer.status)
+        self._end_attempt(self._answer.status)
         self._caller.over(whole=True)
 
     # -- failures ----------------------------------------------------------------------------------
@@ -544,7 +474,7 @@ class Exchange:
             self._timer = self._io.at(self._io.now + timeouts.response, self._on_timeout)
 
     def _check_idle(self) -> None:
-        limit = self._idle_limit
+        limit = self._route.timeouts.idle
         assert limit is not None
         if self._io.now < self._active_at + limit:
             self._idle = self._io.at(self._active_at + limit, self._check_idle)
@@ -552,12 +482,12 @@ class Exchange:
             status = 504 if self._sent_all else 408
             self._fail(status, "timeout", f"idle for {limit:g} seconds", IDLE)
 
-    def _on_timeout(self, limit: float = 0.0) -> None:
+    def _on_timeout(self) -> None:
         link = self._link
         if link is not None:
             self._route.pool.fail(link.key, "response timeout")
         what = "no response" if self._answer is None else "no end of the response"
-        why = f"{what} within {limit or self._route.timeouts.response:g} seconds"
+        why = f"{what} within {self._route.timeouts.response:g} seconds"
         self._fail(504, "timeout", why, TIMED_OUT)
 
     def _lost(self, why: str) -> None:
@@ -569,11 +499,17 @@ class Exchange:
         self._route.pool.fail(link.key, why)
         if self._answer is None:
             self._release_connection()
-            self._leave_callee(503, "reset", why)
+            self._end_attempt(503, "reset", why)
             if not self._retry(Failure.RESET):
                 self._refuse(Refused(503, UNREACHABLE, "reset", why))
             return
         self._fail(502, "reset", why)
+
+    def _fail_upstream(
+        self, status: int, outcome: str, reason: str, body: str = UNREACHABLE
+    ) -> None:
+        """Fail for what the other end of the attempt's connection has done."""
+        self._fail(status, outcome, reason, body)
 
     def _fail(self, status: int, outcome: str, reason: str, body: str = UNREACHABLE) -> None:
         """Fail the request: X1."""

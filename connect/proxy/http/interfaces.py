@@ -131,7 +131,7 @@ class Served:
         """Copy the sizes and the response from ``other``, the same request at its caller."""
         self.received_bytes, self.sent_bytes = other.received_bytes, other.sent_bytes
         self.response_headers, self.grpc_status = other.response_headers, other.grpc_status
-        self.is_sent, self.is_aborted = other.is_sent, other.is_aborted
+        self.is_aborted = other.is_aborted
         self.responded_at, self.left_at = other.responded_at, other.left_at
 
 
@@ -139,16 +139,21 @@ class Callee(PrivateWay, Protocol):
     """The inbound side of an endpoint in the same process, for one request at a time."""
 
     decided: Route | Refused | None
-    """The callee's decision on the request, once it has made one."""
+    """The callee's decision on the request, or its reply if the program was not reached."""
+    is_over: bool
+    """Whether the callee has ended the call, as if its proxy had closed the connection."""
 
-    def begin(self, head: RequestHead, client: str) -> None:
-        """Take the next request, which came from the address ``client``."""
+    def begin(self, head: RequestHead, at_caller: Served) -> None:
+        """Take the next request, whose progress the caller's side records in ``at_caller``."""
 
     def enter(self, channel: Channel) -> Route | Refused:
         """Decide on the request that is about to be sent over ``channel``."""
 
-    def end(self, result: Served, status: int, outcome: str, reason: str) -> None:
-        """Count the request, whose caller has ``result``."""
+    def retries(self, *, has_body: bool) -> bool:
+        """Whether the callee sends the request again, after its program has reset it."""
+
+    def end(self, status: int, outcome: str, reason: str) -> None:
+        """Count the request."""
 
     def withdraw(self) -> None:
         """Forget the request without counting it."""

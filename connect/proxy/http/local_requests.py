@@ -13,6 +13,7 @@ from typing import override
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.intentions.paths import BadTarget, Target, read
+from lictor.connect.proxy.policy.retries import UNREACHED, Failure, decide_retry
 from lictor.connect.proxy.policy.upstream import EndpointSelector
 from lictor.connect.proxy.tcp.dialer import Failed
 from lictor.connect.proxy.tcp.local_call import LocalCall, takes_one_hop
@@ -21,9 +22,10 @@ from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
 from lictor.connect.proxycfg.snapshot import Endpoint
 
 from .channel import Channel
+from .exchange import TIMED_OUT, UNREACHABLE
 from .inbound import Application, InboundRequests
 from .interfaces import Refused, Route, Served
-from .parser import RequestHead
+from .parser import MAX_HEAD, RequestHead, request_bytes
 from .pool import Attempt, Key, PooledConnection
 from .session import REVOKE_GRACE, traced
 
@@ -46,15 +48,15 @@ class LocalRequests(LocalCall):
         """The request in flight, as the caller's side forwards it."""
         self._target: Target | None = None
         self._served: Served | None = None
-        self._client = ""
+        self._at_caller = Served(0.0)
         self._channel: Channel | None = None
         self._earlier_bytes = (0, 0)
         """Received and sent over connections to the program that are closed."""
         self._is_draining = False
 
-    def begin(self, head: RequestHead, client: str) -> None:
+    def begin(self, head: RequestHead, at_caller: Served) -> None:
         """Take the next request."""
-        self._head, self._client = head, client
+        self._head, self._at_caller = head, at_caller
         self.decided = self._served = None
 
     def attempt(self, _: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
@@ -67,20 +69,50 @@ class LocalRequests(LocalCall):
         if channel is not self._channel:
             self._earlier_bytes, self._channel = self._bytes(), channel
         assert self.callee is not None, "a connection comes from a dial"
-        return self.decided or self._decide(self.callee)
+        decided = self.decided or self._decide(self.callee)
+        if self._served is not None:
+            self._served.is_sent = isinstance(decided, Route)
+        return decided
+
+    def retries(self, *, has_body: bool) -> bool:
+        """Whether to send the request again, after the program has reset it."""
+        route, served = self.decided, self._served
+        assert isinstance(route, Route)
+        assert served is not None
+        assert self._side is not None
+        retry = decide_retry(
+            Failure.RESET,
+            method=served.method,
+            attempts=served.attempts,
+            body_begun=has_body,
+            budget=route.budget,
+            now=self._io.now,
+            policy=None,
+        )
+        self._side.retried("again" if retry.allowed else "given up")
+        served.attempts += retry.allowed
+        return retry.allowed
 
     @override
     def authorize(self, callee: WorkerState) -> bool:
-        if isinstance(decided := self._decide(callee), Refused):
+        if isinstance(decided := self.decided or self._decide(callee), Refused):
             self.fail_dial(decided.reason, is_ours=True)
         return isinstance(decided, Route)
+
+    @override
+    def on_unreached(self, outcome: str, why: str) -> None:
+        """Reply as a proxy that could not forward the request."""
+        if outcome == "timeout":
+            self.decided = Refused(504, TIMED_OUT, outcome, why, (UNREACHED,))
+        else:
+            self.decided = Refused(503, UNREACHABLE, "unreachable", why, (UNREACHED,))
 
     def _decide(self, callee: WorkerState) -> Route | Refused:
         head = self._head
         assert head is not None
         side = self._side = self._side or self._new_side(callee)
         served = self._served = Served(
-            self._io.now, head.method, client=self._client, request_headers=head.headers
+            self._io.now, head.method, client=self._at_caller.client, request_headers=head.headers
         )
         decided: Route | Refused
         try:
@@ -89,14 +121,28 @@ class LocalRequests(LocalCall):
             decided = Refused(400, str(error), "malformed", str(error))
         else:
             served.path = target.path
-            decided = side.decide(head, target)
+            decided = self._refusal_by_size(side, head) or side.decide(head, target)
         if isinstance(decided, Route):
             decided = side.admit() or decided
+        if isinstance(decided, Route):
+            served.attempts = 1
+            decided.budget.ask(now=self._io.now)
         if side.tracer.percent is not None:
             decided = traced(side.tracer, head, decided, served)
         served.reason = decided.reason
         self.decided = decided
         return decided
+
+    def _refusal_by_size(self, side: InboundRequests, head: RequestHead) -> Refused | None:
+        """The callee's limit on a head. The caller's side has applied its own."""
+        assert self.caller.snapshot is not None
+        if (
+            kilobytes := side.max_request_headers_kb
+        ) == self.caller.snapshot.max_request_headers_kb:
+            return None
+        limit = kilobytes * 1024 or MAX_HEAD
+        why = f"request headers exceed {limit} bytes"
+        return Refused(431, why, "malformed", why) if len(request_bytes(head)) > limit else None
 
     def _new_side(self, callee: WorkerState) -> InboundRequests:
         snapshot, application = self.caller.snapshot, callee.application
@@ -106,22 +152,28 @@ class LocalRequests(LocalCall):
         certificate = _leaf_der(snapshot.leaf.cert_pem)
         return InboundRequests(callee, application, application.pool, identity, certificate)
 
-    def end(self, result: Served, status: int, outcome: str, reason: str) -> None:
-        """Count the request, whose caller has ``result``, if the callee has seen it."""
-        served, self._served, self._head = self._served, None, None
-        if served is not None and self._side is not None:
-            served.status, served.outcome, served.reason = status, outcome, reason or served.reason
-            if isinstance(self.decided, Route):
-                assert self._account is not None
-                served.take_response(result)
-                served.attempts, served.endpoint = 1, self._account.endpoint
-            self._side.served(served)
+    def end(self, status: int, outcome: str, reason: str) -> None:
+        """Count the request, if the callee has seen it."""
+        self._head = None
+        self._count(status, outcome, reason)
         if self._is_draining or self.callee is None:
             self.close()
+
+    def _count(self, status: int, outcome: str, reason: str) -> None:
+        served, self._served = self._served, None
+        if served is not None and self._side is not None:
+            served.status, served.outcome, served.reason = status, outcome, reason or served.reason
+            if served.attempts:
+                assert self._account is not None
+                served.take_response(self._at_caller)
+                served.endpoint = self._account.endpoint
+            self._side.served(served)
 
     def withdraw(self) -> None:
         """Forget the request without counting it: it is tried again."""
         self._served = self._head = None
+        if self._is_draining:
+            self.close()
 
     @property
     @override
@@ -151,10 +203,7 @@ class LocalRequests(LocalCall):
     @override
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection to the program, which fails a request in flight."""
-        if self._served is not None and self._side is not None:
-            served, self._served = self._served, None
-            served.outcome, served.reason = outcome, why
-            self._side.served(served)
+        self._count(self._at_caller.status, outcome, why)
         self._leave(outcome, why)
         self.fail_dial(why)
         if self._channel is not None:

@@ -15,8 +15,8 @@ from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.proxy.io.interfaces import WorkerIO
 
 from .bodies import BufferedBody
-from .exchange import Exchange
 from .interfaces import Refused, Route, Served
+from .local_exchange import LocalExchange
 from .parser import RequestHead
 
 MAX_MIRRORS: Final = 64
@@ -49,7 +49,7 @@ class Mirror:
     ) -> None:
         self._body = body
         self._done: Callable[[str], None] | None = done
-        self._exchange = Exchange(io, self, self, route.head, route, Served(io.now))
+        self._exchange = LocalExchange(io, self, self, route.head, route, Served(io.now))
 
     def start(self) -> None:
         """Send the copy."""
@@ -67,8 +67,11 @@ class Mirror:
         self._exchange.end_request(self._body.trailers)
 
     def refuse(self, refused: Refused) -> None:
-        """There was no response."""
-        self._end("failed")
+        """There was no response, unless this is a local callee's."""
+        self._end("ok" if refused.outcome == "ok" else "failed")
+
+    def skip_body(self) -> None:
+        """Do nothing: no request follows a copy."""
 
     def over(self, *, whole: bool) -> None:
         """The response has ended."""

@@ -27,6 +27,7 @@ from .bodies import Body, Counted, reader
 from .channel import Channel
 from .exchange import Exchange
 from .interfaces import Refused, Route, Served, Side
+from .local_exchange import LocalExchange
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
@@ -279,6 +280,15 @@ class Session:
         """More of the request body can be forwarded."""
         self._process_input()
 
+    def skip_body(self) -> None:
+        """Discard an unread body of known length, if all of it has arrived."""
+        assert self._head is not None
+        assert self._served is not None
+        length = self._head.framing.length
+        if length and length <= len(self._buffer) and not self._served.received_bytes:
+            del self._buffer[:length]
+            self._body, self._served.received_bytes = None, length
+
     def tunnel(self) -> None:
         """Treat all further bytes as the upgraded protocol."""
         self._ending = True
@@ -382,7 +392,8 @@ class Session:
                 self.refuse(decided)
             return
         self._served.reason = decided.reason
-        self._exchange = Exchange(self._io, self, self._side, head, decided, self._served)
+        kind = Exchange if decided.callee_of is None else LocalExchange
+        self._exchange = kind(self._io, self, self._side, head, decided, self._served)
         self._exchange.start()
 
     def _hold(self, until: float) -> None:

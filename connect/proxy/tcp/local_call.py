@@ -19,7 +19,7 @@ from lictor.connect.proxy.io.interfaces import WRITE, Socket, Timer
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.stats import DENIALS, Tally
 from lictor.connect.proxy.tls.contexts import error_text
-from lictor.connect.proxycfg.snapshot import HTTP, Address, Endpoint
+from lictor.connect.proxycfg.snapshot import HTTP, Address, Endpoint, Public
 
 from .dialer import LONG_ATTEMPT, Failed
 from .network_paths import NetworkPath
@@ -31,6 +31,7 @@ DIRECTION: Final = "inbound"
 POLL_INTERVAL: Final = 0.02
 """Seconds between looks for a callee that this process does not serve yet."""
 CLOSED: Final = "the port is closed to the mesh"
+STOPPED: Final = "the container has stopped"
 
 
 def takes_one_hop(caller: WorkerState, endpoint: Endpoint, *, is_http: bool) -> bool:
@@ -43,9 +44,18 @@ def takes_one_hop(caller: WorkerState, endpoint: Endpoint, *, is_http: bool) -> 
     if peer is None or endpoint.host not in peer.hosts or endpoint.sni:
         return False
     callee = caller.local_workers.get(endpoint.service_id)
-    if callee is None or (public := callee.public) is None or endpoint.port != public.bind.port:
+    if callee is None or (public := _declared(callee, endpoint)) is None:
         return callee is None or not is_http
     return is_http == (public.protocol == HTTP)
+
+
+def _declared(callee: WorkerState, endpoint: Endpoint) -> Public | None:
+    """The callee's declared port, if ``endpoint`` means it.
+
+    A caller whose snapshot lags behind dials that as another port. It gets the same checks.
+    """
+    public = callee.public
+    return public if public and endpoint.port in {public.bind.port, public.app.port} else None
 
 
 class LocalCall(ABC):
@@ -66,6 +76,7 @@ class LocalCall(ABC):
         self._is_http = is_http
         self._other_port = 0
         """The called port, unless that is the declared one."""
+        self._is_declared = False
         self._path: NetworkPath | None = None
         self._account: ConnectionStats | None = None
         self._is_admitted = False
@@ -78,6 +89,10 @@ class LocalCall(ABC):
     @abstractmethod
     def authorize(self, callee: WorkerState) -> bool:
         """Decide on the call. A refusal ends the dial, by :meth:`fail_dial` or :meth:`cancel`."""
+
+    @abstractmethod
+    def on_unreached(self, outcome: str, why: str) -> None:
+        """The program has not accepted the connection. The dial fails next."""
 
     @abstractmethod
     def abort(self, why: str, outcome: str) -> None:
@@ -122,7 +137,7 @@ class LocalCall(ABC):
         if self.callee is not None:
             self._connect(self.callee)
         elif (callee := self.caller.local_workers.get(self._endpoint.service_id)) is None:
-            self._timer = self._io.at(self._io.now + POLL_INTERVAL, self.start)
+            self._await_callee()
         elif (port := self._called_port(callee)) is None:
             self._fail_path(CLOSED)
         elif callee is self.caller:
@@ -133,6 +148,13 @@ class LocalCall(ABC):
             self._path.join(self)
             if self._path.is_open:
                 self._arrive(callee)
+
+    def _await_callee(self) -> None:
+        container = self.caller.snapshot.container if self.caller.snapshot else None
+        if container is not None and self._endpoint.service_id in container.local_peers:
+            self._timer = self._io.at(self._io.now + POLL_INTERVAL, self.start)
+        else:
+            self._fail_path(STOPPED)
 
     def cancel(self) -> None:
         """Cancel the attempt."""
@@ -146,10 +168,12 @@ class LocalCall(ABC):
             callbacks[1](why, is_ours)
 
     def on_path_open(self) -> None:
-        """Go on with the call that waited."""
+        """Go on with the call that waited. The callee's ports may have changed meanwhile."""
         callee = self.caller.local_workers.get(self._endpoint.service_id)
         if callee is None:
-            self._fail_path("the container has stopped")
+            self._fail_path(STOPPED)
+        elif self._called_port(callee) is None:
+            self._fail_path(CLOSED)
         else:
             self._arrive(callee)
 
@@ -162,14 +186,15 @@ class LocalCall(ABC):
 
     def _called_port(self, callee: WorkerState) -> int | None:
         """The program's port that the endpoint stands for; ``None`` if the mesh may not call it."""
-        endpoint, public = self._endpoint, callee.public
+        endpoint, self._other_port = self._endpoint, 0
         assert callee.snapshot is not None
         assert self.caller.snapshot is not None
-        if public is not None and endpoint.port == public.bind.port:
+        if (public := _declared(callee, endpoint)) is not None:
+            self._is_declared = True
             return public.app.port if self._is_http == (public.protocol == HTTP) else None
         calling, called = self.caller.snapshot.container, callee.snapshot.container
         peer = calling.local_peers.get(endpoint.service_id) if calling else None
-        if self._is_http or not (peer and called and called.inbound):
+        if self._is_http or self._is_declared or not (peer and called and called.inbound):
             return None
         self._other_port = endpoint.port
         return None if endpoint.port in peer.closed else endpoint.port
@@ -195,18 +220,23 @@ class LocalCall(ABC):
         account = self._account = ConnectionStats(callee, DIRECTION, self.caller.service)
         account.source, account.is_other_port = self.caller.service, bool(self._other_port)
         account.carries_requests = self._is_http
+        if not self._is_http:
+            self._connect(callee)
+        elif self._admit(callee):  # it counts from its first request on, allowed or not
+            account.opened()
+            self._connect(callee)
+
+    def _admit(self, callee: WorkerState) -> bool:
+        """Count the call against the callee's connection limit, or else end it."""
         if (refusal := callee.admitted.take()) is not None:
             why = f"more than {refusal.at} connections"
             self.leave("overflow", why)
             self.fail_dial(why)
-            return
-        self._is_admitted = True
-        if self._is_http:
-            account.opened()
-        self._connect(callee)
+        self._is_admitted = refusal is None
+        return self._is_admitted
 
     def _connect(self, callee: WorkerState) -> None:
-        if not self.authorize(callee):  # L1
+        if not (self.authorize(callee) and (self._is_admitted or self._admit(callee))):  # L1
             return
         assert self._account is not None
         host = self._endpoint.host
@@ -221,6 +251,8 @@ class LocalCall(ABC):
             self._on_refused(error)
         else:
             self._io.watch(self._socket, self._on_connected, WRITE)
+            if not self._other_port and (public := callee.public) is not None:
+                self._timer = self._io.at(self._io.now + public.connect_timeout, self._on_timeout)
 
     def _source(self) -> str:
         """The caller's address. One that the engine has not given it could be the callee's own."""
@@ -236,7 +268,9 @@ class LocalCall(ABC):
             self._on_refused(error)
             return
         self._io.forget(socket)
-        self._socket = self._callbacks = None
+        if self._timer is not None:
+            self._timer.cancel()
+        self._socket = self._callbacks = self._timer = None
         if self._other_port:
             self._note_failure("")
         callbacks[0](PlainStream(socket))
@@ -244,9 +278,13 @@ class LocalCall(ABC):
     def _on_refused(self, error: OSError) -> None:
         why = f"the application: {error_text(error)}"
         self._note_failure(error_text(error))
-        if not self._is_http:
-            self.leave("no_endpoint", why)
+        self.on_unreached("no_endpoint", why)
         self.fail_dial(why, is_ours=error.errno in EXHAUSTED)
+
+    def _on_timeout(self) -> None:
+        why = "the application did not accept the connection in time"
+        self.on_unreached("timeout", why)
+        self.fail_dial(why)
 
     def _stop_dialing(self) -> tuple[Callable[[PlainStream], None], Failed] | None:
         if self._timer is not None:
@@ -307,6 +345,11 @@ class LocalConnection(LocalCall):
         admission = self.callee.rbac.admit(self.caller.service, self._other_port)
         if not admission.allowed:
             self._deny(self.callee, admission)
+
+    @override
+    def on_unreached(self, outcome: str, why: str) -> None:
+        """End the call."""
+        self.leave(outcome, why)
 
     def _deny(self, callee: WorkerState, admission: Admission) -> None:
         assert self._account is not None

@@ -143,10 +143,11 @@ class Outbound:
         self._attempt.start()
 
     def _on_cut(self, why: str, outcome: str) -> None:
-        """A local callee ends the call. A deny is no failure of its endpoint."""
+        """A local callee ends the call. A deny is no failure of its endpoint, nor of its route."""
         if self._relay is None and self._endpoint is not None:
             self._selector.left(self._endpoint, None)
             self._endpoint = None
+            self._count("ok", self._account.opened())
         self.abort(why, outcome)
 
     def _on_connected(self, stream: PlainStream | SecureStream) -> None:
