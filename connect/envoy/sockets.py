@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Final
 
 from lictor.connect import keepalive
+from lictor.runtime.linux.pidfd import PIDFD_OPEN, pidfd_open
 
-PIDFD_OPEN: Final = 434
 PIDFD_GETFD: Final = 438
-"""The numbers of the system calls, on x86-64 and ARM. Conda's Python has no ``os.pidfd_open``."""
+"""The number of the system call, on x86-64 and ARM."""
 
 
 def shut_down(pid: int, matches: Callable[[socket.socket], bool]) -> int:
@@ -46,14 +46,6 @@ def check_peers(pid: int) -> None:
                 if one.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) != keepalive.INTERVAL:
                     keepalive.enable(one)  # only once: each call would hasten the next probe
                 keepalive.check(one)
-
-
-def pidfd_open(pid: int) -> int:
-    """A descriptor of the process ``pid``. Raises OSError."""
-    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(PIDFD_OPEN, pid, 0)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return descriptor
 
 
 @cache

@@ -34,6 +34,8 @@ class InetSocket(NamedTuple):
     family: int
     id: bytes
     is_ipv6_only: bool = False
+    user: int = 0
+    """The ID of the user who has made it."""
 
     @property
     def port(self) -> int:
@@ -82,7 +84,9 @@ def waiting_udp_sockets(link: socket.socket) -> list[InetSocket]:
 
 def _sockets(link: socket.socket, protocol: int, states: int) -> list[InetSocket]:
     return [
-        InetSocket(family, message[4:52], _is_ipv6_only(message))
+        InetSocket(
+            family, message[4:52], _is_ipv6_only(message), *struct.unpack_from("=I", message, 64)
+        )
         for family in (socket.AF_INET, socket.AF_INET6)
         for message in exchange(link, _LIST, DUMP, _selection(family, protocol, states, bytes(48)))
     ]

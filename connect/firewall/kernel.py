@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import socket
 import subprocess
 from contextlib import suppress
@@ -29,10 +30,24 @@ class FirewallError(ConnectError):
     """The rules were not installed."""
 
 
+def explained(output: str) -> str:
+    """The first error in the ``output`` of nftables, which has the refused line below it.
+
+    For a rule, a chain or a table that it cannot make, the kernel says that a file is missing.
+    """
+    first, refused, *_ = [*output.splitlines(), "", ""]
+    reason = first.rpartition("Error: ")[2]
+    is_missing = re.search("No such file or directory$|not supported", reason)
+    if is_missing and not refused.startswith(("list ", "flush ", "delete ", "add element ")):
+        return f"the kernel lacks a feature of nftables that this rule needs: {refused.strip()}"
+    return reason
+
+
 class Nftables:
     """A connection to the nftables of this thread's network. Methods raise FirewallError."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, find_descriptor: bool = False) -> None:
+        """Looking for :attr:`descriptor` takes time for each file that the process has open."""
         try:
             library = self._library = ctypes.CDLL(LIBRARY)
         except OSError as error:
@@ -44,9 +59,9 @@ class Nftables:
         library.nft_ctx_new.restype = ctypes.c_void_p
         library.nft_ctx_get_output_buffer.restype = ctypes.c_char_p
         library.nft_ctx_get_error_buffer.restype = ctypes.c_char_p
-        others = _netfilter_sockets()
+        others = _netfilter_sockets() if find_descriptor else set()
         self._context = ctypes.c_void_p(library.nft_ctx_new(0))
-        (self.descriptor,) = _netfilter_sockets() - others
+        (self.descriptor,) = _netfilter_sockets() - others if find_descriptor else (-1,)
         """The netlink socket. An owned table lasts until every copy of the socket is closed."""
         library.nft_ctx_buffer_output(self._context)
         library.nft_ctx_buffer_error(self._context)
@@ -55,8 +70,8 @@ class Nftables:
         """Run ``commands`` as one transaction, and return their output."""
         library, context = self._library, self._context
         if library.nft_run_cmd_from_buffer(context, commands.encode()):
-            reason = library.nft_ctx_get_error_buffer(context).decode(errors="replace")
-            raise FirewallError(reason.partition("\n")[0].rpartition("Error: ")[2])
+            output = library.nft_ctx_get_error_buffer(context).decode(errors="replace")
+            raise FirewallError(explained(output))
         return str(library.nft_ctx_get_output_buffer(context).decode(errors="replace"))
 
     def close(self) -> None:

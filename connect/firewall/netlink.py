@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 from .kernel import NETLINK_NETFILTER
 
@@ -20,6 +20,19 @@ _ERROR, _DONE, _NEW_ROUTE, _DELETE_ROUTE, _CONFIGURE_LOG = 2, 3, 24, 25, 0x401
 _MAIN_TABLE, _LOCAL_TABLE = 254, 255
 _HEADER: Final = struct.Struct("=IHH8x")
 _PAYLOAD: Final = 9
+_GET_LINK, _GET_NAMESPACE_ID = 18, 90
+_LINK_NAME, _LINK_NAMESPACE, _NAMESPACE_ID, _NAMESPACE_FILE = 3, 37, 1, 3
+_LINK_GROUP, _RULESET_GROUP = 1 << 0, 1 << 6
+NO_NAMESPACE: Final = -1
+
+
+class Link(NamedTuple):
+    """A network interface."""
+
+    number: int
+    name: str
+    peer_network: int
+    """The :func:`namespace_id` of a veth's other end, or :data:`NO_NAMESPACE`."""
 
 
 def attribute(kind: int, value: bytes) -> bytes:
@@ -60,6 +73,54 @@ def _messages(data: bytes, header: struct.Struct = _HEADER) -> Iterator[tuple[in
 def attributes(data: bytes) -> dict[int, bytes]:
     """The values of the netlink attributes in ``data``, by their kinds."""
     return dict(_messages(data, struct.Struct("=HH")))
+
+
+def links() -> list[Link]:
+    """The interfaces of this thread's network."""
+    found = []
+    for message in ask(socket.NETLINK_ROUTE, _GET_LINK, DUMP, bytes(16)):
+        values, (number,) = attributes(message[16:]), struct.unpack_from("=i", message, 4)
+        name = values[_LINK_NAME].rstrip(b"\0").decode(errors="replace")
+        found.append(Link(number, name, _namespace_id_in(values, _LINK_NAMESPACE)))
+    return found
+
+
+def namespace_id(descriptor: int) -> int:
+    """The number by which :func:`links` has named the network ``descriptor``, if it has."""
+    body = bytes(4) + attribute(_NAMESPACE_FILE, struct.pack("=I", descriptor))
+    (message,) = ask(socket.NETLINK_ROUTE, _GET_NAMESPACE_ID, ACKNOWLEDGED, body)
+    return _namespace_id_in(attributes(message[4:]), _NAMESPACE_ID)
+
+
+def _namespace_id_in(values: dict[int, bytes], kind: int) -> int:
+    return int(struct.unpack("=i", values[kind])[0]) if kind in values else NO_NAMESPACE
+
+
+def link_changes() -> socket.socket:
+    """A socket that is readable after an interface of this thread's network has changed."""
+    return _subscription(socket.NETLINK_ROUTE, _LINK_GROUP)
+
+
+def ruleset_changes() -> socket.socket:
+    """A socket that is readable after the nftables of this thread's network have changed."""
+    return _subscription(NETLINK_NETFILTER, _RULESET_GROUP)
+
+
+def _subscription(protocol: int, groups: int) -> socket.socket:
+    link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+    try:
+        link.bind((0, groups))
+    except OSError:
+        link.close()
+        raise
+    return link
+
+
+def discard_messages(subscription: socket.socket) -> None:
+    """Empty a socket whose reader then looks at the whole state. So an overflow loses nothing."""
+    with suppress(OSError):
+        for _ in range(1024):
+            subscription.recv(1)
 
 
 def route_locally(address: str) -> None:

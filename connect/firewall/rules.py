@@ -13,9 +13,7 @@ import re
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Final, TypeAlias
-
-from .sources import FIXED_SOURCES, stand_in_prefixes
+from typing import Final, NamedTuple, TypeAlias
 
 INBOUND: Final = "CONSUL_PROXY_INBOUND"
 IN_REDIRECT: Final = "CONSUL_PROXY_IN_REDIRECT"
@@ -30,19 +28,12 @@ PASSED: Final = "4c49:4354"
 
 The packet mark is used by VPNs and Kubernetes, whereas loopback has no use for a priority.
 """
-MESH_DSCP: Final = 0x17
-"""Marks a call from one container's sidecar to another. Source: RFC 2474, a value for local use."""
-UDP_LOG_GROUP: Final = 86
-"""The group of the kernel's packet log to which a container's dropped UDP goes."""
 
 OwnAddresses: TypeAlias = Sequence[str] | None
 """The host's addresses, for a kernel without ``fib``; ``None`` lets the kernel look them up."""
 
-_SYN: Final = "tcp flags & (syn|ack) == syn"
-_TRANSFER: Final = "tcp flags & (syn|rst) == 0 accept"
-"""Spares most packets the rest of a chain that is only about the start of a connection."""
-_REFUSAL: Final = "tcp flags & rst == rst tcp sequence 0"
-"""Only the reset for a port without a listener has the number 0."""
+SYN: Final = "tcp flags & (syn|ack) == syn"
+"""Matches the first packet of a connection."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,10 +157,18 @@ def admitted_users(table: str, port: int) -> set[int]:
     return set(map(int, re.findall(r"skuid != (\d+)", " ".join(rules))))
 
 
-def lasting_tables(listing: str) -> list[tuple[str, int, str]]:
-    """The name, the port and the claimant of each lasting table in ``listing``."""
+class LastingTable(NamedTuple):
+    """The table that keeps ``port`` closed. See :attr:`PortUse.claimant`."""
+
+    name: str
+    port: int
+    claimant: str
+
+
+def lasting_tables(listing: str) -> list[LastingTable]:
+    """The lasting tables in ``listing``."""
     found = re.findall(r"^table inet (lictor-closed-(\d+)(?:-(\S+))?)$", listing, re.MULTILINE)
-    return [(name, int(port), claimant) for name, port, claimant in found]
+    return [LastingTable(name, int(port), claimant) for name, port, claimant in found]
 
 
 def obsolete_tables(listing: str, use: PortUse, is_listening: Callable[[int], bool]) -> list[str]:
@@ -186,7 +185,8 @@ def obsolete_tables(listing: str, use: PortUse, is_listening: Callable[[int], bo
         has_moved = is_own and (port == use.port or bool(use.unit))
         return (has_moved or not claimant) and not is_listening(port)
 
-    return [it[0] for it in lasting_tables(listing) if it[1] not in held and is_obsolete(*it)]
+    unheld = (table for table in lasting_tables(listing) if table.port not in held)
+    return [table.name for table in unheld if is_obsolete(*table)]
 
 
 def owned_table(name: str, port: int, addresses: OwnAddresses, *, users: Set[int]) -> str:
@@ -230,9 +230,9 @@ def _port_chains(port: int, addresses: OwnAddresses, local: Sequence[str], delay
     if addresses is None:
         to_this_host = ["fib daddr type local"]
     else:
-        to_this_host = [f"{_family(each)} daddr {each}" for each in addresses]
+        to_this_host = [f"{family_of(each)} daddr {each}" for each in addresses]
     chains = (
-        ("prerouting", "mangle", "iif != lo", [f"{_SYN} {each} {refuse}" for each in to_this_host]),
+        ("prerouting", "mangle", "iif != lo", [f"{SYN} {each} {refuse}" for each in to_this_host]),
         ("input", "filter", "iif != lo", [refuse]),
         ("output", "mangle", "oif lo", local),
         ("output", "filter", "oif lo", local),
@@ -244,158 +244,6 @@ def _port_chains(port: int, addresses: OwnAddresses, local: Sequence[str], delay
     ]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ContainerPorts:
-    """Who reaches which ports of a container."""
-
-    public: Sequence[tuple[int, str]] = ()
-    """The ports that are open to all, each with its protocol."""
-    for_host: Sequence[int] = ()
-    """TCP ports that are open to the ``gateways``, from which the host's connections come."""
-    gateways: Sequence[str] = ()
-    sidecar: int = 0
-    """The sidecar's listener for the declared port, if there is one."""
-    other_ports: int = 0
-    """The sidecar's listener for all other TCP ports; 0 if those are closed to the mesh too."""
-    excluded: Sequence[int] = ()
-    """The TCP ports that do not lead to the listener ``other_ports``."""
-    declared: int = 0
-    """A port of the application whose calls are redirected to the listener ``sidecar``."""
-    needs_mark: bool = True
-    """Whether only a call with :data:`MESH_DSCP` reaches the sidecar. A cloud may clear it."""
-
-
-def container_inbound(
-    ports: ContainerPorts, listening: Sequence[int] = (), *, logs_udp: bool = False
-) -> str:
-    """An nftables table that closes a container's ports, for the life of its network.
-
-    The table drops a new connection instead of refusing it, so that a caller which has just started
-    keeps trying until it has its own sidecar. A calling sidecar marks its first packet with
-    :data:`MESH_DSCP`, which leads the call to this container's sidecar. The mark grants nothing:
-    mutual TLS follows. Earlier connections to the ports ``listening`` are reset.
-    """
-    reset = "tcp flags & rst == 0 reject with tcp reset"
-    marked = [f"{_SYN} {family} dscp {MESH_DSCP}" for family in ("ip", "ip6")]
-    marked = marked if ports.needs_mark else [_SYN]
-    hosts = [(_family(at), at, port) for at in ports.gateways for port in ports.for_host]
-    from_host = [f"{family} saddr {at} tcp dport {port} accept" for family, at, port in hosts]
-    own = [f"tcp dport {ports.sidecar}"] if ports.sidecar else []
-    redirection = []
-    if ports.other_ports:
-        own.append(f"tcp dport {ports.other_ports} ct status dnat")
-        direct = {*ports.excluded, *(port for port, kind in ports.public if kind == "tcp")}
-        redirection = [
-            # the sidecar dials the original address: neither loopback, nor another host
-            "fib daddr type != local accept",
-            "ip daddr 127.0.0.0/8 accept",
-            *(f"tcp dport {port} accept" for port in sorted(direct)),
-            *from_host,
-            *(f"tcp dport {it} redirect to :{ports.sidecar}" for it in [ports.declared] if it),
-            *(f"{each} redirect to :{ports.other_ports}" for each in marked),
-        ]
-    log = f"meta l4proto udp limit rate 20/second log group {UDP_LOG_GROUP} snaplen 64"
-    return _replaced_table(
-        "lictor-inbound",
-        prerouting_nat=redirection,
-        input_filter=[
-            "iif lo accept",
-            *(f"{listener} {_TRANSFER}" for listener in own),
-            *(f"{protocol} dport {port} accept" for port, protocol in ports.public),
-            *from_host,
-            *(f"{listener} {each} ct mark set {MESH_DSCP}" for listener in own for each in marked),
-            *(f"{listener} accept" for listener in own),
-            *(f"{each} {reset}" for each in marked),
-            f"{_SYN} drop",
-            *(f"tcp dport {port} {reset}" for port in listening),
-            "meta l4proto { 1, 6, 58 } accept",  # ICMP, TCP and ICMPv6
-            "ct direction reply accept",
-            *([log] if logs_udp else []),
-            "drop",
-        ],
-        output_filter=[
-            f"ct mark {MESH_DSCP} {_REFUSAL} drop",  # a neighbor retries while the sidecar starts
-            "oif lo accept",
-            "ct status dnat accept",
-            "ct status snat accept",
-            *(f"{family} daddr {at} tcp sport {port} accept" for family, at, port in hosts),
-            *(f"tcp sport {port} {reset}" for port in listening),
-        ],
-    )
-
-
-def container_outbound(
-    user: int, port: int, name_server: str, dns_port: int, subnets: Sequence[str] = ()
-) -> str:
-    """A table that redirects the TCP calls and the DNS queries of all but ``user``.
-
-    ``user`` is the sidecar, whose calls to the container's own ``subnets`` are marked. When the
-    sidecar sends an empty datagram to an address, calls to that address are refused for a second.
-    So the sidecar can have calls refused after it has given up its privileges.
-    """
-    sets = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
-    return _replaced_table(
-        "lictor-outbound",
-        *(f"set gone_{it} {{ type {sets[it]}; flags dynamic; timeout 1s; }}" for it in sets),
-        output_raw=[
-            _TRANSFER,
-            # While nothing listens, a call is retried and not refused.
-            f"tcp sport {port} {_REFUSAL} drop",
-            *(f"udp length 8 skuid {user} update @gone_{it} {{ {it} daddr }} drop" for it in sets),
-            *(f"{_SYN} {it} daddr @gone_{it} reject with tcp reset" for it in sets),
-            *(
-                f"{_SYN} meta skuid {user} {_family(each)} daddr {each}"
-                f" {_family(each)} dscp set {MESH_DSCP}"
-                for each in subnets
-            ),
-        ],
-        output_nat=[
-            f"meta skuid {user} accept",
-            f"ip daddr {name_server} udp dport 53 redirect to :{dns_port}",
-            "oif lo accept",
-            f"{_SYN} redirect to :{port}",
-        ],
-    )
-
-
-def container_sources(user: int, sidecar_port: int, addresses: Sequence[str]) -> str:
-    """A table by which the calls of ``user``, the sidecar, to the application never look local.
-
-    Such a call gets no answer from a listener of the sidecar itself.
-    """
-    return _replaced_table(
-        "lictor-sources",
-        output_filter=[
-            # two redirected calls from one port clash, so the kernel changes the source of one
-            "ct status dnat accept",
-            f"ct status snat ct direction reply meta l4proto tcp meta skuid {user} drop",
-        ],
-        postrouting_nat=[
-            "oif != lo accept",
-            "meta l4proto != tcp accept",
-            "ip daddr 127.0.0.0/8 accept",
-            "ip6 daddr ::1 accept",
-            f"tcp dport {sidecar_port} accept",  # the container calls its own service
-            *(
-                f"meta skuid {user} ip saddr {stand_in}.0.0/16"
-                f" snat ip to ip saddr & 0.0.255.255 | {prefix}.0.0"
-                for prefix, stand_in in stand_in_prefixes(addresses).items()
-            ),
-            *(f"meta skuid {user} snat {_family(each)} to {each}" for each in FIXED_SOURCES),
-        ],
-    )
-
-
-def _family(address: str) -> str:
+def family_of(address: str) -> str:
+    """How a rule names the header that has ``address``."""
     return "ip6" if ":" in address else "ip"
-
-
-def _replaced_table(name: str, *sets: str, **chains: list[str]) -> str:
-    """Commands that replace the table ``name``. A chain is named for its hook and priority."""
-    lines = [deletion(name), f"table inet {name} {{", *sets]
-    for chain, rules in chains.items():
-        hook, place = chain.split("_")
-        # NAT comes before Docker's, which redirects the queries to its resolver
-        kind, priority = ("nat", "-110") if place == "nat" else ("filter", place)
-        lines += [f"chain {chain} {{ type {kind} hook {hook} priority {priority};", *rules, "}"]
-    return "\n".join([*lines, "}"])

@@ -49,10 +49,6 @@ async def wait_for_network_loss(clock: Clock, agent: str) -> None:
     A sidecar container shares its application's network namespace. A restarted application gets a
     new namespace, and the sidecar is stranded in the old one. After the sidecar exits, the
     container runtime restarts it in the new namespace.
-
-    A sidecar container shares its application's network namespace. A restarted application gets a
-    new one, which would strand us in the old. After we exit, the container runtime restarts us in
-    the new one.
     """
     connected = bool(agent) and not agent.startswith(LOOPBACK_PREFIXES) and is_connected()
     while not connected or is_connected():

@@ -64,7 +64,7 @@ class Proxy:
         self._clock = clock = runtime.clock
         self._plan = plan
         self.supervisor = supervisor = Supervisor(start, clock, plan.workers, logger)
-        publish = _publisher(supervisor, logger)
+        publish = self._publish = _publisher(supervisor, logger)
         self._gate = ListenerGate(
             agent,
             clock,
@@ -78,7 +78,7 @@ class Proxy:
             clock,
             runtime.rng,
             plan.proxy,
-            self._gate.publish if isinstance(plan.proxy, str) else publish,
+            self._on_snapshot,
             bounds=Bounds(drain_timeout=plan.drain_timeout),
             fail_closed_after=plan.fail_closed_after,
             credential_grace=plan.credential_grace,
@@ -101,6 +101,13 @@ class Proxy:
             on_tapped=self._taps.wake,
             paths=supervisor.paths,
         )
+
+    def _on_snapshot(self, snapshot: Snapshot) -> None:
+        """A registered proxy listens only at the addresses that its agent grants."""
+        if isinstance(self._plan.proxy, str):
+            self._gate.publish(snapshot)
+        else:
+            self._publish(snapshot)
 
     def _status(self) -> ProxyReport | None:
         return self._amend_report(_status(self.feed, self.supervisor))

@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
-MODULE: Final = "lictor.run.container"
-"""The sidecar's program, whose argument is :class:`Unit`, as JSON."""
+from lictor.connect.records import CONTAINER_NAME
+
 AGENT_FOLDER: Final = "/run/agent"
 SYNC_FOLDER: Final = "/run/sync"
-"""The sidecar's two mounts. They are folders, because a mounted file cannot be replaced."""
-TOKEN_FILE: Final = "token"  # noqa: S105 - a name
+"""The two mounts of a pod's sidecar. They are folders: a mounted file cannot be replaced."""
 TABLE_FILE: Final = "containers.json"
 SIDECAR_PORT: Final = 21000
 OTHER_PORTS: Final = 15006
-"""The sidecar's listeners for the declared port, and for all others."""
+"""The proxy's listeners in a unit's network: for the declared port, and for all others."""
+OUTBOUND_PORT: Final = 15001
+DNS_PORT: Final = 15053
+"""Where the proxy takes the unit's own calls, and its DNS queries."""
+PATH_PROBE_PORT: Final = 15007
+"""Where the kernel answers a neighbor's probe of the network."""
+PROXY_PORTS: Final = frozenset({SIDECAR_PORT, OTHER_PORTS, OUTBOUND_PORT, PATH_PROBE_PORT})
+TOKEN_PATH: Final = "/proc/self/cwd/token"  # noqa: S105 - a path
+"""How the proxy names its token's file, in a folder whose ancestors only root can enter."""
 CLOSED: Final = "The container's ports are closed."
-"""The line of a sidecar's log for which the sync waits."""
-LOG_TIME: Final = 30.0
-"""Seconds before a sidecar exits for an error, since the engine removes its log with it."""
+"""What the first container of a pod logs."""
 DROPPED_UDP: Final = "external-docker-dropped-udp"
-"""The metadata key by which a sidecar reports the UDP ports that are called, but closed."""
+"""The metadata key by which the proxy reports the UDP ports that are called, but closed."""
 PROBE_PORT: Final = 15020
 """Where a pod's sidecar answers the kubelet."""
 POD_NETWORK: Final = "pods"
 USER: Final = 60086
-"""The sidecar's user, whose calls are not redirected. An application that takes this ID only
-meets closed ports."""
+"""The user of the proxy's sockets, whose calls are not redirected. An application that takes this
+ID only meets closed ports."""
 
 
 class Probe(Struct, frozen=True, omit_defaults=True):
@@ -88,6 +94,29 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.protocol in {"http2", "grpc"}
 
     @property
+    def takes_local_calls(self) -> bool:
+        """Whether a neighbor's call to it can take one hop."""
+        return bool(self.name) and not (self.pod or self.needs_envoy or self.is_job)
+
+    @property
+    def title(self) -> str:
+        """The container's name, for a log."""
+        return self.meta.get(CONTAINER_NAME, self.suffix)
+
+    def has_only_moved(self, later: Unit) -> bool:
+        """Whether ``later`` has joined or left networks, and can keep its registration."""
+        advertised = self.advertised if later.advertised[0] == later.address else later.advertised
+        in_place = replace(
+            later,
+            gateways=self.gateways,
+            interfaces=self.interfaces,
+            networks=self.networks,
+            address=self.address,
+            advertised=advertised,
+        )
+        return in_place == self and self.address in later.addresses
+
+    @property
     def addresses(self) -> list[str]:
         """The container's own addresses, in all its networks."""
         return [each.partition("/")[0] for each in self.interfaces] or [self.address]
@@ -132,6 +161,14 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: tuple[int, ...] = ()
 
 
+class Backend(NamedTuple):
+    """A ready pod behind a Kubernetes Service, with the address and port that take mutual TLS."""
+
+    proxy_id: str
+    host: str
+    port: int
+
+
 class Frontend(Struct, frozen=True):
     """A port of a Kubernetes Service, whose pods are members of ``service``."""
 
@@ -139,7 +176,7 @@ class Frontend(Struct, frozen=True):
     hosts: tuple[str, ...]
     port: int
     backends: tuple[tuple[str, str, int], ...]
-    """The proxy ID of each ready pod, and the address and port that take mutual TLS."""
+    """Each is a :class:`Backend`."""
     is_declared: bool
     """Whether the frontend leads to the declared port, and to all pods of ``service``."""
     is_sticky: bool

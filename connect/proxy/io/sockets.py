@@ -9,7 +9,6 @@ import stat
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cache
 from pathlib import Path
 from typing import Final, TypeAlias, override
 
@@ -50,9 +49,8 @@ class _UnixListener(socket.socket):
                 _remove_stale(file)
 
 
-@cache
 def has_ipv6() -> bool:
-    """Whether IPv6 is switched on."""
+    """Whether IPv6 is switched on in this thread's network."""
     try:
         with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as one:
             one.bind(("::1", 0))

@@ -51,6 +51,7 @@ class UnitIO(NestedIO):
         return self._scheduler.now
 
     @now.setter
+    @override
     def now(self, now: float) -> None:
         self._scheduler.now = now
 

@@ -137,6 +137,10 @@ class Supervisor:
         """Gets the name of a JWT provider whose keys may be outdated."""
         self.restarts = 0
         """How many times a worker was replaced."""
+        self.max_backoff = MAX_BACKOFF
+        self.on_configured: Callable[[], None] = lambda: None
+        """Called after a worker has applied a snapshot."""
+        self._group: asyncio.TaskGroup | None = None
 
     def publish(self, snapshot: Snapshot) -> None:
         """Send ``snapshot`` to every worker; if only endpoints have changed, only those."""
@@ -201,8 +205,15 @@ class Supervisor:
     async def run(self) -> None:
         """Run the workers until :meth:`drain` was called and they have exited."""
         async with asyncio.TaskGroup() as group:
+            self._group = group
             for number in range(self.size):
                 group.create_task(self._keep(number))
+
+    def add_worker(self) -> None:
+        """Run one more worker from now on."""
+        self.size += 1
+        if self._group is not None and not self._leaving:
+            self._group.create_task(self._keep(self.size - 1))
 
     async def drain_inbound(self) -> None:
         """Close the inbound listeners, and wait until no worker has an inbound connection.
@@ -252,7 +263,7 @@ class Supervisor:
             self.restarts += 1
             settled = self._clock.now() - began > HEALTHY_AFTER
             early_exits = 0 if settled else early_exits + 1
-            await self._clock.sleep(backoff_delay(early_exits, MIN_BACKOFF, MAX_BACKOFF))
+            await self._clock.sleep(backoff_delay(early_exits, MIN_BACKOFF, self.max_backoff))
 
     async def _live(self, number: int) -> int:
         """Run one process until it exits."""
@@ -329,6 +340,7 @@ class Supervisor:
         else:
             self._log_listeners(message)
             self._configured[number] = message
+            self.on_configured()
 
     def _on_traffic(self, message: ipc.AccessEntry | ipc.SpanEnded | ipc.FlowReport) -> None:
         if isinstance(message, ipc.AccessEntry):

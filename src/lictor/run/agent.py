@@ -9,9 +9,10 @@ import msgspec
 from lictor.client.core.response import Response
 from lictor.client.errors import Unreachable, refusal
 from lictor.client.http.messages import OK, Query
+from lictor.client.http.settings import ConnectionSettings
 from lictor.client.tasks import TaskDriver
 from lictor.connect.proxycfg.agent_api import AgentUnreachable
-from lictor.connect.sidecar.agent_client import HttpAgent
+from lictor.connect.sidecar.agent_client import MAX_IDLE, HttpAgent
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.runtime.interfaces import Runtime
 
@@ -19,12 +20,30 @@ TIMEOUT: Final = 10.0
 """Seconds. An agent waits 7 s for a leader."""
 
 
+def socket_address(path: str, token_file: str = "") -> AgentAddress:
+    """The agent at the Unix socket ``path``."""
+    return AgentAddress(
+        host="",
+        port=0,
+        path=path,
+        target_prefix="",
+        headers={"Host": "localhost"},
+        query={},
+        stale=False,
+        http_proxy=None,
+        server_name=None,
+        settings=ConnectionSettings(address=f"unix://{path}", token_file=token_file),
+    )
+
+
 class AgentLink:
     """The agent at ``address``. Raises BadConnectionSettings if a credential cannot be read."""
 
-    def __init__(self, address: AgentAddress, runtime: Runtime) -> None:
+    def __init__(
+        self, address: AgentAddress, runtime: Runtime, *, max_idle: int = MAX_IDLE
+    ) -> None:
         self.address = address
-        self.http = HttpAgent(address, runtime)
+        self.http = HttpAgent(address, runtime, max_idle=max_idle)
         self.driver = TaskDriver(self, TIMEOUT, token=lambda: self.http.credential().token)
         """Runs the steps of ``lictor.client.core``, and holds its resources."""
 

@@ -6,9 +6,10 @@ aiohttp is loaded at the first request. The environment's proxy settings are not
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, Literal
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Literal
 from urllib.parse import urlsplit
 
 from .imports import preload
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     import aiohttp
 
 MAX_REDIRECTS: Final = 10
+CONNECTOR_OPTIONS: Final[ContextVar[Mapping[str, Any]]] = ContextVar("connector options")
+"""Arguments of aiohttp's connector, for a task whose requests must use another network."""
 
 
 class RequestFailed(OSError):
@@ -68,7 +71,9 @@ async def open_response(
     try:
         async with (
             aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(ssl=tls or True, force_close=not keep_alive),
+                connector=aiohttp.TCPConnector(
+                    ssl=tls or True, force_close=not keep_alive, **CONNECTOR_OPTIONS.get({})
+                ),
                 timeout=aiohttp.ClientTimeout(total=timeout),
                 auto_decompress=decompress,
                 trace_configs=[trace] if redirects == "no downgrade" else None,

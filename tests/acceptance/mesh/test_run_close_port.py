@@ -20,10 +20,10 @@ from support.polling import wait_for
 from support.processes import MESH, lictor_command
 from support.runs import Runs, job, python
 
-from lictor.connect.envoy.sockets import pidfd_open
 from lictor.connect.firewall.kernel import FirewallError, Nftables
 from lictor.connect.firewall.rules import PortUse
 from lictor.run.firewall import lasting_tables
+from lictor.runtime.linux.pidfd import pidfd_open
 
 pytestmark = [
     pytest.mark.needs_root,

@@ -1,1 +1,1 @@
-"""The sidecar of a container under ``lictor sync docker -mesh``. A pod's sidecar reuses it."""
+"""The unprivileged proxy of a node's containers, and what a pod's sidecar shares with it."""

@@ -1,39 +1,41 @@
-"""A container as a service instance: its registration, its protocol and its health."""
+"""A container or pod as a service instance: its registration, its protocol and its health."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
-from collections import defaultdict
-from contextlib import suppress
-from hashlib import sha256
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
-from lictor.connect.firewall.connections import LISTENING, diagnostics_socket, tcp_sockets
+from lictor.connect.firewall.connections import (
+    LISTENING,
+    InetSocket,
+    tcp_sockets,
+    waiting_udp_sockets,
+)
 from lictor.connect.firewall.netlink import logged_ports
+from lictor.connect.intentions import allow_label
 from lictor.connect.proxycfg.neighbors import (
-    ALLOW,
     INBOUND_PORT,
     IS_POD,
     NEIGHBORS,
     OWN_ADDRESSES,
     Neighbors,
-    ProxyFrontend,
 )
-from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address, Neighbor, Snapshot
+from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address
 from lictor.connect.units.model import (
     DROPPED_UDP,
     OTHER_PORTS,
+    OUTBOUND_PORT,
+    PROBE_PORT,
+    PROXY_PORTS,
     SIDECAR_PORT,
-    Frontend,
-    Table,
     Unit,
 )
 from lictor.run.agent import AgentLink
@@ -42,165 +44,146 @@ from lictor.run.health import Health, Result, probe
 from lictor.run.options import RunFailed
 from lictor.run.protocol import Declaration
 from lictor.run.registration import TTL, report_health
-from lictor.run.sockets import is_listening
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
-
-from .network import OUTBOUND_PORT
 
 RETRY_INTERVAL: Final = 3.0
 MAX_DROPPED: Final = 16
 
 
-def neighbors_of(settings: Unit, table: Table) -> Neighbors:
-    """The addresses at which this container calls others of the mesh, in its own networks."""
-    services: dict[str, tuple[Address, ...]] = defaultdict(tuple)
-    sidecars: dict[str, Address] = {}
-    for it in sorted(table.places, key=lambda it: ":" in it.address):
-        if it.port and it.network in settings.networks and not it.is_hidden:
-            services[it.service] += (Address(host=it.address, port=it.port),)
-            if it.proxy_id:
-                sidecars.setdefault(it.proxy_id, Address(host=it.address, port=SIDECAR_PORT))
-    containers: dict[str, tuple[Neighbor, ...]] = defaultdict(tuple)
-    for one in table.members:
-        shared = (address for network, address in one.addresses if network in settings.networks)
-        if hosts := tuple(sorted(shared, key=lambda it: ":" in it)):
-            services.setdefault(one.service, ())
-            sidecars.setdefault(one.proxy_id, Address(host=hosts[0], port=SIDECAR_PORT))
-            neighbor = Neighbor(
-                proxy_id=one.proxy_id,
-                hosts=hosts,
-                port=one.port,
-                is_balanced=one.is_balanced,
-                other_ports=one.other_ports,
-                public=(*one.public, SIDECAR_PORT),
-            )
-            containers[one.service] += (neighbor,)
-    frontends: dict[str, tuple[ProxyFrontend, ...]] = defaultdict(tuple)
-    for frontend in table.frontends:
-        frontends[frontend.service] += (_for_proxy(frontend, settings.proxy_id),)
-    return Neighbors(dict(services), sidecars, dict(containers), dict(frontends))
+def listening_addresses(listeners: Sequence[InetSocket], addresses: Sequence[str]) -> list[str]:
+    """Those of a unit's ``addresses`` at which one of ``listeners`` takes calls."""
+
+    def takes(listener: InetSocket, address: str) -> bool:
+        if not ip_address(listener.host).is_unspecified:
+            return listener.host == address
+        if listener.family == socket.AF_INET:
+            return ":" not in address
+        return ":" in address or not listener.is_ipv6_only
+
+    return [address for address in addresses if any(takes(each, address) for each in listeners)]
 
 
-def _for_proxy(frontend: Frontend, own: str) -> ProxyFrontend:
-    """A port of a Kubernetes Service, as the sidecar with the proxy ID ``own`` calls it.
-
-    Within its own pod, a sidecar can call only its public listener.
-    """
-    backends = [it for it in frontend.backends if it[0] != own]
-    if len(backends) < len(frontend.backends):
-        if frontend.is_declared:
-            backends += [(own, it[1], SIDECAR_PORT) for it in frontend.backends if it[0] == own]
-        elif not backends:  # the node sends the call back through the pod's interface
-            backends = [(own, frontend.hosts[0], frontend.port)]
-    if frontend.is_sticky and backends:
-        backends = [max(backends, key=lambda it: sha256(f"{own} {it[0]}".encode()).digest())]
-    addresses = tuple(Address(host=it, port=frontend.port) for it in frontend.hosts)
-    return ProxyFrontend(addresses, tuple(backends), frontend.is_declared)
-
-
-def gone_hosts(settings: Unit, table: Table, snapshot: Snapshot | None) -> set[str]:
-    """The addresses of former neighbors for which no other instance answers.
-
-    Without a ``snapshot``, any service may have an instance on another host.
-    """
-    places = [it for it in table.places if it.network in settings.networks]
-    empty = {
-        it.name
-        for it in (snapshot.upstreams if snapshot else ())
-        if not (it.containers or any(each.endpoints for each in it.clusters.values()))
-    }
-    used = {it.address for it in places if it.is_hidden or (it.port and it.service not in empty)}
-    used |= {address for it in table.members for _, address in it.addresses}
-    return {it.address for it in places} - used
-
-
-def listening_hosts_by_netlink(port: int) -> list[str]:
-    """The addresses with a listener on ``port``. ``/proc/net/tcp`` would take 10 ms to read."""
-    found = (
-        it.addresses[0] for it in tcp_sockets(diagnostics_socket(), LISTENING) if it.port == port
-    )
-    return sorted({str(ip_address(it)) for it in found})
-
-
-def application_host(listening: list[str], own: str) -> str:
+def application_host(listeners: Sequence[InetSocket], addresses: Sequence[str]) -> str:
     """The host at which to call the application. Loopback comes last: such a call looks local."""
-    hosts = (own if ip_address(each).is_unspecified else each for each in listening)
-    return min(hosts, key=lambda each: (ip_address(each).is_loopback, each != own))
+    hosts = ["::1" if listener.host == "::" else listener.host for listener in listeners]
+    hosts.sort(key=lambda host: ip_address(host).is_loopback)
+    return [*listening_addresses(listeners, addresses), *hosts][0]
 
 
-def _udp_ports() -> set[int]:
-    """The ports of the UDP sockets that have no peer, and listen beyond loopback."""
-    tables = (it for it in map(Path, ("/proc/net/udp", "/proc/net/udp6")) if it.exists())
-    rows = (line.split() for table in tables for line in table.read_text().splitlines()[1:])
-    loopback = re.compile(r"(.{6}7F|0{24}01000000):")
-    return {
-        int(it[1][-4:], 16) for it in rows if it[2].endswith(":0000") and not loopback.match(it[1])
-    }
+def missing_listener(port: int, listeners: Sequence[InetSocket]) -> str:
+    """The output of the check if none of a unit's ``listeners`` is at its declared ``port``."""
+    reachable = {each.port for each in listeners if not ip_address(each.host).is_loopback}
+    advice = "If the container only calls, give it the label lictor.port: none."
+    if others := sorted(reachable - PROXY_PORTS - {PROBE_PORT}):
+        ports = ", ".join(map(str, others[:MAX_DROPPED]))
+        advice = f"The program listens on {ports}: name its port in the label lictor.port."
+    return f"Nothing listens on port {port}. {advice}"
 
 
 class ContainerInstance:
-    """Registers and checks the service instance that ``settings`` describe."""
+    """Registers and checks the instance of ``unit``. ``diagnostics`` lists the unit's sockets."""
 
-    def __init__(self, agent: AgentLink, runtime: Runtime, settings: Unit) -> None:
-        self._agent, self._runtime, self._settings = agent, runtime, settings
-        host, port = settings.advertised
+    def __init__(
+        self, agent: AgentLink, runtime: Runtime, unit: Unit, diagnostics: socket.socket
+    ) -> None:
+        self._agent, self._runtime, self._diagnostics = agent, runtime, diagnostics
+        self.unit, self.proxy_id = unit, unit.proxy_id
+        host, port = unit.advertised
         proxy = {
             "Mode": TRANSPARENT,
             "TransparentProxy": {"OutboundListenerPort": OUTBOUND_PORT},
-            "LocalServiceAddress": settings.address if settings.port else "",
+            "LocalServiceAddress": unit.address if unit.port else "",
             "Config": {
                 "bind_port": SIDECAR_PORT,
-                INBOUND_PORT: 0 if settings.is_job else OTHER_PORTS,
-                OWN_ADDRESSES: " ".join(settings.addresses),
-                **({} if settings.allow is None else {ALLOW: settings.allow}),
-                **({IS_POD: True} if settings.pod else {}),
+                INBOUND_PORT: 0 if unit.is_job else OTHER_PORTS,
+                OWN_ADDRESSES: " ".join(unit.addresses),
+                **({} if unit.allow is None else {allow_label.CONFIG_KEY: unit.allow}),
+                **({IS_POD: True} if unit.pod else {}),
             },
         }
         service: dict[str, Any] = {
-            "Name": settings.name,
-            "Port": settings.port,
-            "Tags": settings.tags,
-            "Meta": settings.meta,
+            "Name": unit.name,
+            "Port": unit.port,
+            "Tags": unit.tags,
+            "Meta": unit.meta,
             "Connect": {"SidecarService": {"Port": port, "Proxy": proxy}},
         }
-        own = self._definition = Definition(
-            service,
-            "envoy" if settings.needs_envoy else "builtin",
-            suffix=settings.suffix,
-            address=host,
-        )
-        sidecar_id = own.proxy_id if settings.port else ""
-        self._body = own.body() or {}
-        self._reported = own.sidecar if settings.port else self._body
-        """The registration of the proxy, whose metadata the sync reads."""
-        self.kept = KeptRegistration(self._body, ttl=TTL, sidecar_id=sidecar_id)
+        data_plane: Final = "envoy" if unit.needs_envoy else "builtin"
+        definition = Definition(service, data_plane, suffix=unit.suffix, address=host)
+        body = definition.body() or {}
+        self._proxy: dict[str, Any] = definition.sidecar["Proxy"] if unit.port else body["Proxy"]
+        self._proxy_meta: dict[str, Any] = definition.sidecar["Meta"] if unit.port else body["Meta"]
+        """The sync reads this."""
+        self.kept = KeptRegistration(body, ttl=TTL, sidecar_id=self.proxy_id if unit.port else "")
         self._health = Health(
             runtime.clock,
             self._check,
-            lambda result: report_health(agent, own, self.kept, result),
-            interval=settings.check_interval,
+            lambda result: report_health(agent, definition, self.kept, result),
+            interval=unit.check_interval,
         )
-        self._failure = "The sidecar is starting."
+        self._failure = "The proxy is starting."
         self._protocol_error = ""
         self._changed = asyncio.Event()
+        self._is_outdated = asyncio.Event()
+        self.listening = tuple(address for address in unit.addresses if ":" not in address)
+        """The unit's addresses at which the program takes calls to its declared port."""
+        self.on_listening: Callable[[], None] = lambda: None
+        """Called after ``listening`` has changed."""
+        self.is_carried: Callable[[], bool] = self._has_public_listener
+        """Whether the proxy takes the unit's calls."""
 
-    def set_failure(self, failure: str) -> None:
-        """Say why the container must get no traffic, whatever its check finds; empty if it may."""
-        if failure != self._failure:
-            self._failure = failure
+    def follow(self, unit: Unit, failure: str) -> None:
+        """Take the unit's addresses, and why it must get no traffic, whatever its check finds."""
+        if (unit, failure) != (self.unit, self._failure):
+            self.unit, self._failure = unit, failure
+            self._change(self._proxy["Config"], OWN_ADDRESSES, " ".join(unit.addresses))
             self._changed.set()
 
-    async def register_neighbors(self, neighbors: Neighbors) -> None:
+    def set_neighbors(self, neighbors: Neighbors) -> None:
         """Put ``neighbors`` into the registration, from which the agent configures Envoy."""
-        config = self._definition.sidecar["Proxy"]["Config"]
-        await self._change(config, NEIGHBORS, msgspec.json.encode(neighbors).decode())
+        self._change(self._proxy["Config"], NEIGHBORS, msgspec.json.encode(neighbors).decode())
 
-    async def keep_healthy(self) -> None:
-        """Declare the protocol, check and report, until cancelled."""
+    def listeners(self) -> list[InetSocket]:
+        """The listening TCP sockets in the unit's network, also those of its proxy."""
+        return tcp_sockets(self._diagnostics, LISTENING)
+
+    def has_listeners(self) -> bool:
+        """Whether a proxy that opens its own listeners, such as Envoy, has done so."""
+        needed = {OUTBOUND_PORT} if self.unit.is_job else {OUTBOUND_PORT, OTHER_PORTS}
+        return needed <= {listener.port for listener in self.listeners()}
+
+    async def register(self, held: AsyncExitStack) -> None:
+        """Wait for the agent and for a valid token. It stays registered until ``held`` closes."""
+
+        async def obstacle() -> str:
+            self._is_outdated.clear()
+            try:
+                await held.enter_async_context(self._agent.driver.hold(self.kept))
+            except AgentError as error:
+                return f"the agent to accept the registration: {error}"
+            return ""
+
+        await Deadline(self._runtime.clock, 0).wait(obstacle)
+
+    async def run(self, udp_log: socket.socket | None = None) -> None:
+        """Keep the registration current and checked, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if self.unit.port:
+                tasks.create_task(self._keep_healthy())
+            if udp_log is not None:
+                tasks.create_task(self._report_dropped_udp(udp_log))
+            while await self._is_outdated.wait():
+                self._is_outdated.clear()
+                self.kept.mark_incomplete()
+                with suppress(AgentError):  # the heartbeat repeats it
+                    await self._agent.driver.run(self.kept.register())
+
+    async def _keep_healthy(self) -> None:
+        """Declare the protocol, check and report."""
         async with asyncio.TaskGroup() as tasks:
             # before the first call, unless the servers are down
-            if not self._settings.is_undeclared:
+            if not self.unit.is_undeclared:
                 await asyncio.wait([tasks.create_task(self._declare_protocol())], timeout=1)
             self._health.result = await self._check()  # the catalog is slow to change an output
             tasks.create_task(self._health.run_reports())
@@ -210,22 +193,26 @@ class ContainerInstance:
                 await self._changed.wait()
                 probing.cancel()
 
-    async def report_dropped_udp(self, log: socket.socket) -> None:
+    async def _report_dropped_udp(self, udp_log: socket.socket) -> None:
         """Report each port at which the application waits for UDP that the kernel drops."""
-        log.setblocking(False)  # noqa: FBT003
+        udp_log.settimeout(0.0)
         dropped: set[int] = set()
         while len(dropped) < MAX_DROPPED:
             with suppress(OSError):  # the log has overflowed
-                called = set(logged_ports(await asyncio.get_running_loop().sock_recv(log, 65536)))
-                dropped |= (called - dropped) and called & _udp_ports()
+                packets = await asyncio.get_running_loop().sock_recv(udp_log, 65536)
+                if called := set(logged_ports(packets)) - dropped:
+                    waiting = waiting_udp_sockets(self._diagnostics)
+                    dropped |= called & {
+                        each.port for each in waiting if not ip_address(each.host).is_loopback
+                    }
             if dropped:
-                ports = ",".join(f"{each}/udp" for each in sorted(dropped)[:MAX_DROPPED])
-                await self._change(self._reported["Meta"], DROPPED_UDP, ports)
+                ports = ",".join(f"{port}/udp" for port in sorted(dropped)[:MAX_DROPPED])
+                self._change(self._proxy_meta, DROPPED_UDP, ports)
 
     async def _declare_protocol(self) -> None:
         """Declare the service's protocol. A conflict is only a warning: the container runs."""
-        own, clock = self._settings, self._runtime.clock
-        declaration = Declaration(self._agent, own.name, own.protocol, setting="lictor.mesh")
+        unit, clock = self.unit, self._runtime.clock
+        declaration = Declaration(self._agent, unit.name, unit.protocol, setting="lictor.mesh")
         while True:
             try:
                 if await declaration.make(Deadline(clock, 0)):
@@ -235,31 +222,38 @@ class ContainerInstance:
                 self._protocol_error = str(error)
             await clock.sleep(RETRY_INTERVAL)
 
-    async def _change(self, part: dict[str, Any], key: str, value: str) -> None:
-        """Set a value in a ``part`` of the registration."""
+    def _change(self, part: dict[str, Any], key: str, value: str) -> None:
+        """Set a value in a ``part`` of the registration, which :meth:`run` then sends again."""
         if part.get(key) != value:
             part[key] = value
-            self.kept.mark_incomplete()
-            with suppress(AgentError):  # the heartbeat repeats it
-                await self._agent.driver.run(self.kept.register())
+            self._is_outdated.set()
+
+    def _has_public_listener(self) -> bool:
+        return any(listener.port == SIDECAR_PORT for listener in self.listeners())
 
     async def _check(self) -> Result:
-        own = self._settings
+        unit = self.unit
+        if unit.is_undeclared:
+            result = Result("passing", "The container is running.")
+        else:
+            result = self._find_program()
         if self._failure:
             return Result("critical", self._failure)
-        if not (own.is_undeclared or (listening := listening_hosts_by_netlink(own.port))):
-            advice = "If the container only calls, give it the label lictor.port: none."
-            return Result("critical", f"Nothing listens on port {own.port}. {advice}")
-        if not listening_hosts_by_netlink(SIDECAR_PORT):
-            return Result("critical", "The sidecar does not listen yet.")
-        if own.is_undeclared:
-            return Result("passing", "The container is running.")
-        host = application_host(listening, own.address)
-        if listening == ["::"] and not is_listening(Address(host=host, port=own.port)):
-            host = "::1"  # its socket takes no IPv4
-        await self._change(self._definition.sidecar["Proxy"], "LocalServiceAddress", host)
-        result = Result("passing", f"The application listens on port {own.port}.")
-        if own.check:
-            result = await probe(self._runtime, Address(host=host, port=own.port), own.check)
+        if result.gets_traffic and not self.is_carried():
+            return Result("critical", "The proxy does not take calls yet.")
+        if result.gets_traffic and unit.check:
+            program = Address(host=self._proxy["LocalServiceAddress"], port=unit.port)
+            result = await probe(self._runtime, program, unit.check)
         is_warned = result.gets_traffic and self._protocol_error
         return Result("warning", self._protocol_error) if is_warned else result
+
+    def _find_program(self) -> Result:
+        """Learn where the program listens on its declared port."""
+        unit, listeners = self.unit, self.listeners()
+        if not (at_port := [listener for listener in listeners if listener.port == unit.port]):
+            return Result("critical", missing_listener(unit.port, listeners))
+        self._change(self._proxy, "LocalServiceAddress", application_host(at_port, unit.addresses))
+        if (listening := tuple(listening_addresses(at_port, unit.addresses))) != self.listening:
+            self.listening = listening
+            self.on_listening()
+        return Result("passing", f"The application listens on port {unit.port}.")

@@ -9,6 +9,7 @@ import asyncio
 import re
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import structlog
@@ -31,6 +32,7 @@ class Resolver:
 
     ``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent. With
     ``may_forward``, the pod's name server gets the queries that the agent denies to its token.
+    ``new_socket`` makes a UDP socket in the unit's network.
     """
 
     def __init__(
@@ -40,7 +42,9 @@ class Resolver:
         snapshot: Callable[[], Snapshot | None],
         *,
         may_forward: bool = False,
+        new_socket: Callable[[], socket.socket] = partial(socket.socket, type=socket.SOCK_DGRAM),  # noqa: B008
     ) -> None:
+        self._new_socket = new_socket
         self._may_forward = may_forward
         self._agent = agent
         self._clock = clock
@@ -54,7 +58,7 @@ class Resolver:
         async def respond(query: bytes, client: tuple[str, int]) -> None:
             try:
                 async with self._clock.timeout(TIMEOUT):
-                    reply = await self.answer(query) or await _forward(query, name_server)
+                    reply = await self.answer(query) or await self._forward(query, name_server)
                 bound.sendto(reply, client)
             except OSError as error:  # the client asks again
                 log.debug("query not answered", error=str(error))
@@ -112,9 +116,9 @@ class Resolver:
     async def _explain(self, name: str, kind: str) -> Any:
         return await self._agent.get("/v1/lictor/dns/explain", {"name": name, "type": kind})
 
-
-async def _forward(query: bytes, name_server: tuple[str, int]) -> bytes:
-    with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
-        link.connect(name_server)
-        link.send(query)
-        return await asyncio.get_running_loop().sock_recv(link, 65535)
+    async def _forward(self, query: bytes, name_server: tuple[str, int]) -> bytes:
+        with self._new_socket() as link:
+            link.settimeout(0.0)
+            link.connect(name_server)
+            link.send(query)
+            return await asyncio.get_running_loop().sock_recv(link, 65535)

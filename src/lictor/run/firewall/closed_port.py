@@ -60,7 +60,7 @@ class PortCloser:
         )
         self._users = sidecar_users(plan.data_plane)
         try:
-            self._firewall = Nftables()
+            self._firewall = Nftables(find_descriptor=True)
         except FirewallError as error:
             raise CannotClose(str(error)) from error
         self._privileged = ThreadPoolExecutor(1)

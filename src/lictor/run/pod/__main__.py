@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from lictor.connect.firewall.kernel import FirewallError
 from lictor.connect.records import POD_NAME
 from lictor.connect.units.model import CLOSED, POD_NETWORK, SIDECAR_PORT, Unit
-from lictor.run.container.network import capture_pod, listen
+
+from .network import capture_pod, listen
 
 
 def main() -> None:
@@ -34,7 +35,7 @@ def main() -> None:
     )
     if sys.argv[1] == "sidecar":
         sockets = listen(settings)
-        from .sidecar import run
+        from .main import run
 
         run(settings, sockets)
         return

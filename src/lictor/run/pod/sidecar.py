@@ -1,90 +1,140 @@
-"""Runs a pod's sidecar: finds its service's name, logs in, and serves the kubelet's probes."""
+"""Runs a pod's proxy, its resolver and its instance, until the pod's network is gone."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import shutil
-import sys
-import tempfile
-from contextlib import aclosing, closing, suppress
-from functools import partial
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
-from msgspec.structs import replace
+import msgspec
 
-from lictor.client.core.login import log_out
-from lictor.client.errors import ClientError
-from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.sidecar.admin import TIMEOUT, AdminServer
-from lictor.connect.units.model import PROBE_PORT, Unit
-from lictor.run.agent import AgentLink
-from lictor.run.container.network import Sockets
-from lictor.run.container.sidecar import Sidecar, agent_address, read_table, run_process
-from lictor.run.login_file import logged_in
-from lictor.run.options import LoginPlan, RunFailed
-from lictor.run.registration import register_again
-from lictor.run.waiting import Deadline
-from lictor.runtime.interfaces import Runtime
-from lictor.sync.pods.names import AUTH_METHOD, TOKEN_FOLDER, UID_META
+import lictor.process.structlog_import  # noqa: F401
+from lictor.client.http import agent_socket
+from lictor.connect.firewall.connections import diagnostics_socket
+from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.sidecar.admin import readiness
+from lictor.connect.sidecar.lifetime import is_connected, stop_on_signal
+from lictor.connect.sidecar.options import AgentAddress
+from lictor.connect.units import model as shared
+from lictor.connect.units.model import Table, Unit
+from lictor.connect.units.reach import neighbors_of
+from lictor.process.log_output import LOGS
+from lictor.run.agent import AgentLink, socket_address
+from lictor.run.container.instance import ContainerInstance
+from lictor.run.container.resolver import Resolver
+from lictor.runtime.credentials import FollowedFiles
+from lictor.runtime.interfaces import Clock, Runtime
+from lictor.runtime.system import system_runtime
 
-from .probes import Probes
+from .network import Sockets
 
-LEAVE_TIMEOUT: Final = 8.0
-"""Seconds that a stopping sidecar has to deregister its service and to log out."""
-
-
-def run(settings: Unit, sockets: Sockets) -> None:
-    """Run the pod's sidecar until the kubelet stops it, after the application has ended."""
-    run_process(partial(_serve, settings, sockets), LEAVE_TIMEOUT)
+TABLE: Final = Path(shared.SYNC_FOLDER, shared.TABLE_FILE)
+POLL_INTERVAL: Final = 0.1
+RESTART_PAUSE: Final = 2.0
 
 
-async def _serve(own: Unit, sockets: Sockets, runtime: Runtime, stop: asyncio.Event) -> None:
-    declared = own.pod.probes if own.pod else ()
-    probes, deadline = Probes(runtime, own.address, declared), Deadline(runtime.clock, 0)
-    everywhere = Address(host="", port=PROBE_PORT, dual_stack=True)
-    timeout = TIMEOUT + max((it.timeout for it in declared), default=0)
-    plan = LoginPlan(
-        method=AUTH_METHOD,
-        bearer_token_file=f"{TOKEN_FOLDER}/token",
-        meta={"pod": os.environ["POD_NAME"], UID_META: os.environ["POD_UID"]},
+def run_process(
+    work: Callable[[Runtime, asyncio.Event], Coroutine[object, None, None]], leave_timeout: float
+) -> None:
+    """Run ``work``. After a signal or the end of the network, it has ``leave_timeout`` seconds."""
+    runtime = system_runtime(batched_udp=False)
+    LOGS.configure("info", json=False, wall=runtime.clock.wall)
+
+    async def serve() -> None:
+        stopping, clock = stop_on_signal(), runtime.clock
+        async with asyncio.TaskGroup() as tasks:
+            serving = tasks.create_task(work(runtime, stopping))
+            serving.add_done_callback(lambda _: stopping.set())
+            while is_connected() and not await clock.wait(stopping, until=clock.now() + 0.25):
+                pass
+            stopping.set()
+            await asyncio.wait([serving], timeout=leave_timeout)
+            if serving.cancel():  # it is still starting, and may have to log out
+                await asyncio.wait([serving], timeout=leave_timeout)
+            os._exit(0)  # the worker ends with the container
+
+    asyncio.run(serve())
+
+
+def read_table() -> Table:
+    """The sync's latest table. Raises OSError or ValueError."""
+    return msgspec.json.decode(TABLE.read_bytes(), type=Table)
+
+
+class Sidecar:
+    """The sidecar of one pod."""
+
+    def __init__(self, agent: AgentLink, runtime: Runtime, unit: Unit, sockets: Sockets) -> None:
+        self._agent, self._clock, self._unit, self._sockets = agent, runtime.clock, unit, sockets
+        self.instance = ContainerInstance(agent, runtime, unit, diagnostics_socket())
+        self._builtin = None
+        if not unit.needs_envoy:
+            from .builtin_proxy import BuiltinProxy  # 5 MB, which the sidecar of an Envoy saves
+
+            self._builtin = BuiltinProxy(agent, runtime, unit.proxy_id, sockets.outbound)
+
+    def is_serving(self) -> bool:
+        """Whether the proxy has loaded its configuration, and listens."""
+        if self._builtin is not None:
+            return bool(readiness(self._builtin.feed, self._builtin.supervisor)["Ready"])
+        return self.instance.has_listeners()
+
+    async def run(self, stopping: asyncio.Event) -> None:
+        """Wait for the agent and for a valid token, and then serve until ``stopping`` is set."""
+        agent, clock, builtin = self._agent, self._clock, self._builtin
+        resolver = Resolver(agent, clock, self._snapshot, may_forward=True)
+        async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+
+            def start(work: Coroutine[object, None, None]) -> None:
+                stack.callback(tasks.create_task(work).cancel)
+
+            start(resolver.serve(self._sockets.dns, (self._sockets.name_server, 53)))
+            await self.instance.register(stack)
+            start(self._follow_table(stopping))
+            start(self.instance.run())
+            if builtin is not None:
+                await builtin.run(stopping)
+            else:
+                start(keep_envoy(agent, clock, self._unit.proxy_id))
+                await stopping.wait()
+
+    def _snapshot(self) -> Snapshot | None:
+        return self._builtin.feed.snapshot if self._builtin else None
+
+    async def _follow_table(self, stopping: asyncio.Event) -> None:
+        file, known, unit = FollowedFiles([TABLE], read_table), None, self._unit
+        while True:
+            if (table := file.current()) is not known:
+                known, neighbors = table, neighbors_of(unit, table)
+                self.instance.follow(unit, table.failures.get(unit.container, "The pod is gone."))
+                if table.names.get(unit.container, unit.name) != unit.name:
+                    stopping.set()  # the kubelet starts a sidecar with the pod's new name
+                if self._builtin is not None:
+                    self._builtin.feed.set_neighbors(neighbors)
+                else:
+                    self.instance.set_neighbors(neighbors)
+            await self._clock.sleep(POLL_INTERVAL)
+
+
+async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
+    """Start Envoy, and again whenever it ends. It ends with the container."""
+    from lictor.connect.envoy.thread import EnvoyThread
+
+    settings = agent.address.settings
+    flags = (
+        f"-proxy-id={proxy_id}",
+        *(f"-http-addr={settings.address}", f"-token-file={settings.token_file}"),
+        f"-grpc-addr=unix://{agent_socket.grpc_socket(agent.address.path)}",
+        *("-admin-bind=127.0.0.1:0", "--", "--concurrency", "1", "--log-level", "error"),
     )
-
-    async def name() -> str:
-        nonlocal own
-        with suppress(FileNotFoundError, KeyError):
-            own = replace(own, name=read_table().names[own.container])
-            return ""
-        return "Lictor's agent on this node to list the pod"
-
-    with closing(AdminServer(everywhere, probes.get, timeout)) as server:
-        await server.bind([])
-        server.start()
-        await deadline.wait(name)
-        await _log_out_former(own, runtime)
-        try:
-            async with (
-                logged_in(agent_address(own), runtime, plan, deadline) as (login, address),
-                asyncio.TaskGroup() as tasks,
-            ):
-                sidecar = Sidecar(agent := AgentLink(address, runtime), runtime, own, sockets)
-                move = partial(register_again, agent, sidecar.instance.kept)
-                renewing = tasks.create_task(login.keep_renewed(move))
-                probes.is_ready = sidecar.is_serving
-                await sidecar.run(stop)
-                renewing.cancel()
-        except RunFailed as error:
-            sys.exit(f"Error: {error}")
+    while True:
+        await EnvoyThread(flags, {}, set()).exited  # it has logged the cause
+        await clock.sleep(RESTART_PAUSE)
 
 
-async def _log_out_former(own: Unit, runtime: Runtime) -> None:
-    """Log out any ACL token that a killed sidecar of this pod has left behind.
-
-    If the logout fails, the token still expires.
-    """
-    for path in Path(tempfile.gettempdir()).glob("lictor-run-*/token"):  # noqa: ASYNC240 - in memory
-        with suppress(ClientError):
-            async with aclosing(AgentLink(agent_address(own, str(path)), runtime)) as agent:
-                await agent.driver.run(log_out())
-        shutil.rmtree(path.parent)
+def agent_address(unit: Unit, token_file: str = "") -> AgentAddress:
+    """The agent's socket in the mounted folder."""
+    return socket_address(f"{shared.AGENT_FOLDER}/{unit.agent_socket}", token_file)

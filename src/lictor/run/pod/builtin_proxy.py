@@ -1,4 +1,4 @@
-"""A container's built-in proxy. The application shares its network."""
+"""A pod's built-in proxy. The application shares its network."""
 
 from __future__ import annotations
 
@@ -39,19 +39,17 @@ def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
     In the part for one container, an endpoint with a priority is another instance. After the
     agent's restart, the catalog lists such instances of removed containers for some seconds.
     """
-    called = {
-        it.peer
-        for it in tcp_sockets(diagnostics_socket(), CONNECTING | CONNECTED)
-        if not it.is_local
-    }
+    with diagnostics_socket() as diagnostics:
+        calls = tcp_sockets(diagnostics, CONNECTING | CONNECTED)
+    called = {call.peer for call in calls if not call.is_local}
     unready = [
-        it
-        for it in upstreams
-        if all(each.is_critical or (it.part and each.priority) for each in it.endpoints)
+        upstream
+        for upstream in upstreams
+        if all(each.is_critical or (upstream.part and each.priority) for each in upstream.endpoints)
     ]
-    addresses = [(at.host, at.port) for it in unready for at in it.neighbor_addresses]
-    containers = (one for it in unready for one in it.containers)
-    addresses += [(at, port) for one in containers for at in one.hosts for port in one.other_ports]
+    addresses = [(at.host, at.port) for upstream in unready for at in upstream.neighbor_addresses]
+    pods = (pod for upstream in unready for pod in upstream.containers)
+    addresses += [(host, port) for pod in pods for host in pod.hosts for port in pod.other_ports]
     return not called.isdisjoint(addresses)
 
 

@@ -1,0 +1,114 @@
+"""The parent's children: the proxy, and an Envoy for each unit that needs one.
+
+No child is root, has a capability or a group, or is in the host's network. So none can reach the
+engine, by its socket or by a port. The proxy and the Envoys have different users.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from lictor.client.http.agent_socket import grpc_socket
+from lictor.process.interpreter import python_command
+
+from .link import MAX_BYTES
+from .model import TOKEN_PATH
+from .namespace import entered
+
+PROXY_MODULE: Final = "lictor.run.container.node"
+PROXY_USER: Final = 60087
+SHARED_FOLDER, _, TOKEN_FILE = TOKEN_PATH.rpartition("/")
+PR_SET_PDEATHSIG: Final = 1
+PR_SET_NO_NEW_PRIVS: Final = 38
+SO_SNDBUFFORCE: Final = 32
+"""Source: Linux, ``prctl.h`` and ``socket.h``."""
+_PASSED_VARIABLES: Final = ("PATH", "PYTHON", "LANG", "LC_", "TZ", "SSL_CERT_", "LD_LIBRARY_PATH")
+"""The starts of the variables' names that a child inherits. Others may hold a secret."""
+
+_prctl: Final = ctypes.CDLL(None).prctl
+
+
+class Children:
+    """Starts children in a folder below ``private``. Methods raise OSError."""
+
+    def __init__(self, private: Path) -> None:
+        self._folder = private / "proxy"
+        self._folder.mkdir(exist_ok=True)
+        self._folder.chmod(0o755)
+        for leftover in self._folder.glob("envoy-*"):
+            shutil.rmtree(leftover)
+        if not (self._folder / TOKEN_FILE).exists():
+            self.write_token("")
+        _prctl(PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+    def write_token(self, token: str) -> None:
+        """Replace the token that the children follow, if it differs."""
+        path, temporary = self._folder / TOKEN_FILE, self._folder / f"{TOKEN_FILE}.new"
+        if not path.exists() or path.read_text() != token:
+            temporary.write_text(token)
+            temporary.chmod(0o644)
+            temporary.replace(path)
+
+    def start_proxy(self, agent_socket: str) -> tuple[subprocess.Popen[bytes], socket.socket]:
+        """Start the proxy in a network without interfaces; also return the link to it."""
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            for end in (ours, theirs):
+                with suppress(PermissionError):  # in a user namespace; the default suits most
+                    end.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, MAX_BYTES)
+            ours.settimeout(0.0)
+            arguments = "-m", PROXY_MODULE, str(theirs.fileno()), agent_socket
+            return _start(arguments, None, PROXY_USER, self._folder, [theirs.fileno()]), ours
+
+    def start_envoy(
+        self, name: str, proxy_id: str, agent_socket: str, *, network: int, user: int
+    ) -> subprocess.Popen[bytes]:
+        """Start an Envoy in ``network``. Its admin API is a socket in a folder called ``name``."""
+        folder = self._folder / f"envoy-{name}"
+        folder.mkdir(exist_ok=True)
+        os.chown(folder, 0, user)
+        folder.chmod(0o770)
+        arguments = (
+            *("-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),
+            *(f"-http-addr=unix://{agent_socket}", f"-token-file={SHARED_FOLDER}/../{TOKEN_FILE}"),
+            f"-grpc-addr=unix://{grpc_socket(agent_socket)}",
+            *(f"-admin-bind=unix://{SHARED_FOLDER}/admin", "-drain-timeout=1s"),
+            *("--", "--concurrency", "1", "--log-level", "error"),
+        )
+        return _start(arguments, network, user, folder)
+
+    def remove_envoy_folder(self, name: str) -> None:
+        """Remove what an Envoy that has ended leaves behind."""
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self._folder / f"envoy-{name}")
+
+
+def _start(
+    arguments: Sequence[str], network: int | None, user: int, folder: Path, keep: Sequence[int] = ()
+) -> subprocess.Popen[bytes]:
+    variables = {
+        name: text for name, text in os.environ.items() if name.startswith(_PASSED_VARIABLES)
+    }
+    with entered(network):
+        return subprocess.Popen(  # noqa: S603 - our interpreter
+            [*python_command(), *arguments],
+            stdin=subprocess.DEVNULL,
+            cwd=folder,
+            env=variables | {"HOME": "/nonexistent"},
+            pass_fds=keep,
+            user=user,
+            group=user,
+            extra_groups=[],
+            process_group=0,
+            preexec_fn=partial(_prctl, PR_SET_PDEATHSIG, signal.SIGKILL),  # takes no lock
+        )

@@ -1,0 +1,305 @@
+"""One unit's network, which the parent has taken over: its rules, and the proxy's sockets in it.
+
+Invariants
+    U1  The ports are closed even if the proxy's sockets or the redirection cannot be set up.
+    U2  No port leads to a listener that is not the proxy's.
+    U3  An earlier connection goes on only if its caller is in the mesh, and is not denied.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Callable, Container, Iterable
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from lictor.connect.firewall import connections, netlink
+from lictor.connect.firewall.connections import InetSocket
+from lictor.connect.firewall.kernel import FirewallError, Nftables
+from lictor.connect.firewall.sources import FIXED_SOURCES
+from lictor.connect.proxy.io import sockets
+from lictor.connect.proxycfg.snapshot import Address
+
+from . import rules
+from .control import PlacedUnit
+from .model import (
+    DNS_PORT,
+    OTHER_PORTS,
+    OUTBOUND_PORT,
+    PATH_PROBE_PORT,
+    PROXY_PORTS,
+    SIDECAR_PORT,
+    Unit,
+)
+from .namespace import Namespace, entered
+from .rules import GUARD, LASTING, Earlier, Redirected, UnitRules
+
+DOCKER_NAME_SERVER: Final = "127.0.0.11"
+DECISION_TIME: Final = 3.0
+"""Seconds in which the sync lists a caller that started just before the callee's ports closed."""
+CLAIMED: Final = "another Lictor on this host has it in its mesh"
+
+
+def name_server_in(resolv_conf: str) -> str:
+    """The first IPv4 name server in the text of a file that the unit's programs can write."""
+    number = "(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])"
+    first = re.search(rf"^nameserver\s+({number}(\.{number}){{3}})\s*$", resolv_conf, re.MULTILINE)
+    return first[1] if first else DOCKER_NAME_SERVER
+
+
+def add_source_routes(unit: Unit) -> None:
+    """Route the program's answers to the fixed sources. An internal network has no other route."""
+    netlink.route_locally(FIXED_SOURCES[0])
+    if any(":" in address for address in unit.addresses):
+        netlink.route_locally(FIXED_SOURCES[1])
+
+
+def is_closed_by_any_lictor(namespace: Namespace) -> bool:
+    """Whether a network has a Lictor's rules. Raises FirewallError or OSError."""
+    with entered(namespace.descriptor):
+        firewall = Nftables()
+    try:
+        return not _tables(firewall).isdisjoint({LASTING, *rules.SIDECAR_TABLES})
+    finally:
+        firewall.close()
+
+
+def _tables(firewall: Nftables) -> set[str]:
+    return set(re.findall(r"^table inet (\S+)", firewall.run("list tables"), re.MULTILINE))
+
+
+class UnitNetwork:
+    """The network of ``placed``. Raises as :class:`Namespace`; methods also raise FirewallError."""
+
+    def __init__(self, placed: PlacedUnit) -> None:
+        self.unit = placed.unit
+        self.is_closed = False
+        self.obstacle = ""
+        """Why the proxy cannot serve the unit, although its ports are closed."""
+        self.dns: socket.socket | None = None
+        """Set while the proxy can serve the unit, with the sockets below."""
+        self.listeners: list[socket.socket] = []
+        self.dropped_udp: socket.socket | None = None
+        self.earlier: list[InetSocket] = []
+        """The connections from before the ports closed, which may go on: U3."""
+        self._unknown: list[InetSocket] = []
+        """Those whose callers are not in the mesh, so far."""
+        self._decide_at = 0.0
+        self._has_guard = False
+        self._bound = ExitStack()
+        with ExitStack() as stack:
+            self.namespace = namespace = Namespace(placed.process)
+            stack.callback(namespace.close)
+            self.user = namespace.proxy_user()
+            self.name_server = DOCKER_NAME_SERVER
+            with suppress(OSError):  # an image may have no such file
+                self.name_server = name_server_in(namespace.read("root/etc/resolv.conf"))
+            with entered(namespace.descriptor):
+                self._firewall = Nftables()
+                stack.callback(self._firewall.close)
+                self._diagnostics = stack.enter_context(connections.diagnostics_socket())
+                self.changes = stack.enter_context(netlink.ruleset_changes())
+                """Readable after a change of the rules; then call :meth:`repair`."""
+            self._resources = stack.pop_all()
+        self._rules = UnitRules(unit=self._without_identity(), name_server=self.name_server)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether :meth:`advance` has nothing left to do."""
+        return self.is_closed and not (self.obstacle or self._unknown)
+
+    def advance(self, unit: Unit, members: Container[str], *, now: float) -> None:
+        """Do what is missing for ``unit``. ``members`` has the addresses of the mesh's units."""
+        is_changed, self.unit = unit != self.unit, unit
+        if not self._has_guard and self.dns is None and GUARD in _tables(self._firewall):
+            self.is_closed, self.obstacle = True, CLAIMED
+            return
+        is_new = not self.is_closed or self.obstacle == CLAIMED
+        if is_changed:
+            self._unbind()
+        if is_new or is_changed or self.obstacle:
+            self._take_over(is_retry=not (is_new or is_changed))
+        if is_new:
+            self._find_earlier(now)
+        if self._unknown:
+            self._decide_earlier(members, now)
+
+    def follow(self, unit: Unit) -> None:
+        """Apply the addresses of ``unit``, which is otherwise the same."""
+        self.unit = unit
+        if self.dns is not None:
+            self._install(replace(self._rules, unit=unit))
+            with entered(self.namespace.descriptor):
+                add_source_routes(unit)
+
+    def redirect(self, redirected: Redirected) -> None:
+        """Lead the calls to these destinations to the proxy. Also raises ValueError."""
+        if self.dns is None or redirected == self._rules.redirected:
+            return
+        tables = (LASTING, GUARD) if self._has_guard else (LASTING,)
+        commands = "\n".join(rules.redirection(table, redirected) for table in tables)
+        self._rules = replace(self._rules, redirected=redirected)
+        try:
+            self._firewall.run(commands)
+        except FirewallError:  # a flush has just removed the lasting table
+            self._install(self._rules)
+        self._redirect_pending_calls()
+
+    def repair(self) -> None:
+        """Install the lasting table again, if a program of the unit has flushed the rules."""
+        netlink.discard_messages(self.changes)
+        if self.is_closed and self.obstacle != CLAIMED and LASTING not in _tables(self._firewall):
+            self._firewall.run(rules.lasting_table(self._rules))
+
+    def cut(self, ids: Container[bytes]) -> None:
+        """Reset the earlier connections with these ``ids``, which the intentions deny."""
+        denied = [connection for connection in self.earlier if connection.id in ids]
+        self.earlier = [connection for connection in self.earlier if connection.id not in ids]
+        if not self._reset(denied):  # then only a rule can end them, with all of their callers
+            callers = {connection.peer[0] for connection in denied}
+            self.earlier = [each for each in self.earlier if each.peer[0] not in callers]
+        self._spare()
+
+    def close(self) -> None:
+        """Leave the network. The lasting table stays."""
+        self._bound.close()
+        self._resources.close()
+
+    # -- rules and sockets -------------------------------------------------------------------------
+
+    def _without_identity(self) -> Unit:
+        return msgspec.structs.replace(self.unit, name="")
+
+    def _take_over(self, *, is_retry: bool) -> None:
+        self.obstacle = ""
+        try:
+            if self.unit.name:
+                self._bind()
+                self._install_with_redirection()
+                return
+        except (FirewallError, OSError) as error:
+            self._unbind()
+            self.obstacle = f"the proxy cannot serve it: {error}"
+        if not is_retry:  # U1, U2
+            self._install(replace(self._rules, unit=self._without_identity(), logs_udp=False))
+
+    def _bind(self) -> None:
+        unit, keep = self.unit, self._bound.enter_context
+        ports = [SIDECAR_PORT] if unit.port else []
+        ports += [] if unit.is_job else [OTHER_PORTS]
+        with entered(self.namespace.descriptor, user=self.user):
+            dns = keep(socket.socket(type=socket.SOCK_DGRAM))
+            _name_port(DNS_PORT, lambda: dns.bind(("127.0.0.1", DNS_PORT)))
+            has_ipv6 = sockets.has_ipv6()
+            everywhere = "::" if has_ipv6 else "0.0.0.0"  # noqa: S104 - the rules guard it
+            addresses = [Address(host=everywhere, port=port) for port in ports]
+            addresses += [Address(host="127.0.0.1", port=OUTBOUND_PORT)]
+            addresses += [Address(host="::1", port=OUTBOUND_PORT)] if has_ipv6 else []
+            if not unit.needs_envoy:  # which listens by itself
+                self.listeners = [keep(_listen(address)) for address in addresses]
+            if unit.takes_local_calls:
+                keep(_listen(Address(host=everywhere, port=PATH_PROBE_PORT)))
+            with suppress(OSError):  # then the doctor cannot name a port with dropped UDP
+                self.dropped_udp = keep(netlink.packet_log(rules.UDP_LOG_GROUP))
+            add_source_routes(unit)
+        self.dns = dns
+
+    def _unbind(self) -> None:
+        self._bound.close()
+        self.dns, self.listeners, self.dropped_udp = None, [], None
+
+    def _install_with_redirection(self) -> None:
+        """Some kernels have no packet log, and in a user namespace no rule may mark a packet."""
+        whole = replace(self._rules, unit=self.unit, redirected=Redirected())
+        *preferred, plainest = (
+            replace(whole, marks_calls=marks_calls, logs_udp=logs_udp)
+            for marks_calls in (True, False)
+            for logs_udp in (True, False)
+        )
+        for candidate in preferred:
+            with suppress(FirewallError):  # the last attempt reports the cause
+                self._install(candidate)
+                break
+        else:
+            self._install(plainest)
+        self._redirect_pending_calls()
+
+    def _install(self, new: UnitRules) -> None:
+        lasting = rules.lasting_table(new)
+        if self._has_guard:
+            self._firewall.run(f"{lasting}\n{rules.guard_table(new, exists=True)}")
+        else:
+            self._firewall.run(lasting)
+            with suppress(FirewallError):  # before Linux 5.13, only `repair` undoes a flush
+                self._firewall.run(rules.guard_table(new, exists=False))
+                self._has_guard = True
+        self._rules, self.is_closed = new, True
+
+    def _redirect_pending_calls(self) -> None:
+        """A call to a closed port is being retried, and its next attempt must meet these rules."""
+        if pending := connections.tcp_sockets(self._diagnostics, connections.CONNECTING):
+            with entered(self.namespace.descriptor):
+                for call in pending:
+                    if call.user != self.user:
+                        connections.forget(call)
+
+    # -- earlier connections -----------------------------------------------------------------------
+
+    def _find_earlier(self, now: float) -> None:
+        unit = self.unit
+        listening = connections.tcp_sockets(self._diagnostics, connections.LISTENING)
+        public = {port for port, protocol in unit.public if protocol == "tcp"}
+        own_ports = PROXY_PORTS if unit.name else frozenset()
+        ports = {listener.port for listener in listening} - public - own_ports
+        if not ports:
+            return
+        self._unknown = [
+            connection
+            for connection in connections.tcp_sockets(self._diagnostics, connections.CONNECTED)
+            if connection.port in ports and not connection.is_local
+            if not (connection.port in unit.for_host and connection.peer[0] in unit.gateways)
+        ]
+        self._decide_at = now + DECISION_TIME
+        self._rules = replace(self._rules, earlier=Earlier(tuple(sorted(ports))))
+        if not self._unknown:
+            self._install(self._rules)
+
+    def _decide_earlier(self, members: Container[str], now: float) -> None:
+        """Spare the callers in the mesh, until the proxy has applied the intentions to them."""
+        unit, refused, unknown = self.unit, [], []
+        for connection in self._unknown:
+            is_closed = not unit.name or unit.is_job or connection.port in unit.closed
+            if not is_closed and connection.peer[0] in members:
+                self.earlier.append(connection)
+            elif is_closed or now >= self._decide_at or connection.peer[0] in unit.gateways:
+                refused.append(connection)
+            else:
+                unknown.append(connection)
+        self._unknown = unknown
+        self._spare()
+        self._reset(refused)
+
+    def _spare(self) -> None:
+        spared = tuple(sorted({connection.peer[0] for connection in self.earlier}))
+        earlier = Earlier(self._rules.earlier.ports, spared, is_deciding=bool(self._unknown))
+        self._install(replace(self._rules, earlier=earlier))
+
+    def _reset(self, ending: Iterable[InetSocket]) -> bool:
+        """Return whether the kernel could. If not, the rules end each at its next packet."""
+        with entered(self.namespace.descriptor):
+            return all([connections.reset(connection) for connection in ending])  # noqa: C419
+
+
+def _listen(address: Address) -> socket.socket:
+    return _name_port(address.port, lambda: sockets.listen(address, shared=False))
+
+
+def _name_port[T](port: int, bind: Callable[[], T]) -> T:
+    try:
+        return bind()
+    except OSError as error:
+        raise OSError(f"its port {port}, which the proxy needs: {error.strerror}") from error
