@@ -46,9 +46,9 @@ class Rejection(NamedTuple):
     location: str = ""
 
 
-def end_to_end(headers: Headers) -> Headers:
+def end_to_end(headers: Headers, hop_by_hop: frozenset[str] = HOP_BY_HOP) -> Headers:
     """``headers`` without the hop-by-hop ones."""
-    left = [field for field in headers if field[0].lower() not in HOP_BY_HOP]
+    left = [field for field in headers if field[0].lower() not in hop_by_hop]
     if len(left) == len(headers):
         return headers
     listed = ",".join(value for name, value in headers if name.lower() == "connection")

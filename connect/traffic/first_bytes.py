@@ -14,6 +14,8 @@ MAX_FIRST_BYTES: Final = 1024
 SERVER_FIRST: Final = "server-first"
 SILENT: Final = "silent"
 """A caller of an ``http`` service that waited without sending anything, and gave up."""
+REFUSED: Final = "refused"
+"""Not of first bytes: a request or a response that a container's proxy could not pass as HTTP/1."""
 OBSERVATIONS: Final = (SERVER_FIRST, "tls", "other", "grpc", "http2", "http", SILENT)
 
 _HTTP1: Final = re.compile(rb"(\r\n)*[A-Z_-]+ (/|\*|https?:)(\S* HTTP/1\.[01]\r?\n|\S{960})")

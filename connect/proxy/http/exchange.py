@@ -21,10 +21,12 @@ from lictor.connect.proxy.policy.load_balancer import Choice
 from lictor.connect.proxy.policy.retries import UNREACHED, Failure, decide_retry
 from lictor.connect.proxycfg.snapshot import Address
 
+from . import irregular
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
 from .headers import HeaderEdits, returned, safe_trailers
 from .interfaces import Counters, Refused, Route, Served
 from .parser import (
+    CONNECT,
     END_OF_HEAD,
     MAX_HEAD,
     UNTIL_CLOSE,
@@ -360,10 +362,13 @@ class Exchange:
                 raise Malformed("the headers are too large")
             return False
         raw = bytes(self._buffer[: end + len(END_OF_HEAD)])
-        head = parse_response(raw, method=self._head.method)
+        try:
+            head = parse_response(raw, method=self._head.method)
+        except Malformed as error:
+            head = self._read_irregular(raw, error)
         del self._buffer[: len(raw)]
-        if head.status == 101 and not self._head.upgrade:
-            raise Malformed("unrequested protocol upgrade")
+        if head.status == 101 or self._head.method == CONNECT:
+            head = irregular.checked_for_tunnel(head, self._head)
         if head.interim:
             self._pass_interim(head)
             return True
@@ -385,6 +390,11 @@ class Exchange:
             return False
         self._begin_answer(head)
         return True
+
+    def _read_irregular(self, raw: bytes, error: Malformed) -> ResponseHead:
+        if not self._onward.is_lenient:
+            raise Malformed(error.reason)
+        return irregular.response_in(raw, method=self._head.method)
 
     def _on_unreached(self, key: Key, status: int) -> bool:
         """The endpoint did not forward the request. ``False`` leaves its reply to be passed on."""
@@ -409,15 +419,21 @@ class Exchange:
             self._caller.write(response_bytes(returned(head, to=self._head, last=False)))
 
     def _begin_answer(self, head: ResponseHead) -> None:
-        if not self._route.timeouts.spans_body or head.status == 101:
+        self.tunnelling = head.status == 101 or (self._head.method == CONNECT and head.status < 300)
+        if not self._route.timeouts.spans_body or self.tunnelling:
             self._stop_timer()
         self._answer = head
         self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
-        self.tunnelling = head.status == 101
         self._served.grpc_status, self._served.responded_at = head.grpc_status, self._io.now
         last = self._caller.ending or not self._sent_all
-        shown = returned(head, to=self._head, last=last, edits=self._edits(head))
+        shown = returned(
+            head,
+            to=self._head,
+            last=last,
+            edits=self._edits(head),
+            keeps_login=self._onward.is_lenient,
+        )
         self._caller.write(response_bytes(shown))
         if self.tunnelling:
             self._body, self._sent_all = reader(UNTIL_CLOSE), False

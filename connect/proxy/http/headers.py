@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Final
 
 from lictor.connect.discovery.header_variables import VARIABLE, RequestFacts, expand
 from lictor.connect.discovery.request_normalization import (
+    HOP_BY_HOP,
     NOT_TRAILERS,
     SET_BY_PROXIES,
     XFCC,
@@ -22,7 +24,10 @@ from lictor.connect.discovery.route_rules import header_problem
 from lictor.connect.discovery.traffic_entries import HeaderModifiers
 from lictor.connect.intentions.overrides import without_overrides
 
-from .parser import CHUNKED, Framing, Headers, RequestHead, ResponseHead, tokens
+from .parser import CHUNKED, CONNECT, Framing, Headers, RequestHead, ResponseHead, tokens
+
+_NOT_TO_FORWARD_PROXIES: Final = HOP_BY_HOP - {"proxy-authorization"}
+_NOT_FROM_FORWARD_PROXIES: Final = HOP_BY_HOP - {"proxy-authenticate"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,13 +100,15 @@ def forwarded(
     edits: HeaderEdits | None = None,
     route: str = "",
     overrides: frozenset[str] = frozenset(),
+    keeps_login: bool = False,
 ) -> RequestHead:
     """The request to forward to ``target``, with ``client`` as its XFCC value.
 
     ``client`` is ``None`` for outbound requests; an existing XFCC header is still dropped.
     ``route`` likewise replaces the value of the route header. ``overrides`` are dropped.
+    With ``keeps_login``, the program may be a forward proxy, and gets ``Proxy-Authorization``.
     """
-    filtered = end_to_end(head.headers)
+    filtered = end_to_end(head.headers, _NOT_TO_FORWARD_PROXIES if keeps_login else HOP_BY_HOP)
     kept = without_overrides(filtered, overrides) if overrides else filtered
     edited = kept if edits is None else edits.apply(kept)
     headers = [it for it in edited if it[0].lower().replace("_", "-") not in SET_BY_PROXIES]
@@ -118,18 +125,30 @@ def forwarded(
         headers.append(("Transfer-Encoding", "chunked"))
     if head.upgrade:
         headers += [("Connection", "upgrade"), ("Upgrade", head.upgrade)]
-    return RequestHead(head.method, target, tuple(headers), head.framing, upgrade=head.upgrade)
+    return RequestHead(
+        head.method, target, tuple(headers), head.framing, "1.1", head.upgrade, head.irregularity
+    )
 
 
 def returned(
-    head: ResponseHead, *, to: RequestHead, last: bool, edits: HeaderEdits | None = None
+    head: ResponseHead,
+    *,
+    to: RequestHead,
+    last: bool,
+    edits: HeaderEdits | None = None,
+    keeps_login: bool = False,
 ) -> ResponseHead:
-    """The response to return for the request ``to``; ``last`` closes the connection."""
-    filtered = end_to_end(head.headers)
+    """The response to return for the request ``to``; ``last`` closes the connection.
+
+    With ``keeps_login``, it keeps ``Proxy-Authenticate``.
+    """
+    filtered = end_to_end(head.headers, _NOT_FROM_FORWARD_PROXIES if keeps_login else HOP_BY_HOP)
     headers = list(filtered) if edits is None else edits.apply(filtered)
     if head.status == 101:
         headers += [("Connection", "upgrade"), ("Upgrade", to.upgrade)]
         return ResponseHead(101, head.phrase, tuple(headers))
+    if to.method == CONNECT and 200 <= head.status < 300:
+        return ResponseHead(head.status, head.phrase, tuple(headers))
     if head.status < 200 or head.status == 204:
         headers = _without(headers, "content-length")
     framing = head.framing

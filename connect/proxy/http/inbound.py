@@ -30,7 +30,8 @@ from lictor.connect.proxycfg.snapshot import HTTP, Address, Public
 
 from . import stats
 from .headers import client_certificate, forwarded
-from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, Refused, Route, Served, Timeouts
+from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, Refused, Route, Served, Timeouts, refusal_of
+from .irregular import missing_host
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
 
@@ -149,11 +150,20 @@ class InboundRequests:
         snapshot = self._state.snapshot
         return snapshot.max_request_headers_kb if snapshot else 0
 
+    @property
+    def is_lenient(self) -> bool:
+        """Whether the proxy is a container's."""
+        snapshot = self._state.snapshot
+        return snapshot is not None and snapshot.container is not None
+
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
         """Authorize the request, as the application would see it, by the current intentions."""
         state = self._state
         assert state.snapshot is not None, "a connection was accepted without a configuration"
-        mesh = state.snapshot.mesh.http
+        mesh, is_lenient = state.snapshot.mesh.http, state.snapshot.container is not None
+        is_as_sent = bool(head.irregularity or target.authority) and self._takes_as_sent()
+        if head.irregularity and not is_as_sent:
+            return refusal_of(head.irregularity)
         if (settings := mesh.incoming.request_normalization) is not None:
             result = normalize(settings, head.method, head.headers, target)
             if isinstance(result, Rejection):
@@ -169,10 +179,11 @@ class InboundRequests:
         jwt, inspection = state.rbac.jwt, state.rbac.inspection(self._source)
         out = forwarded(
             head,
-            target=path,
-            authority=target.authority,
+            target=head.target if is_as_sent else path,
+            authority=missing_host(head, target) if is_as_sent else target.authority,
             client=client,
             overrides=inspection.overrides,
+            keeps_login=is_lenient and not inspection.fields,
         )
         tokens = jwt.tokens(target.text, out.headers, now=state.io.wall()) if jwt else None
         seen = out.headers
@@ -192,8 +203,7 @@ class InboundRequests:
             layer = str(admission.layer)
             state.tally.count(DENIALS, self._source, admission.rule, layer)
             return Refused(403, DENIED, "denied", admission.reason)
-        if tokens is not None:
-            out = msgspec.structs.replace(out, headers=tokens.forwarded(out.headers))
+        out = msgspec.structs.replace(out, headers=tokens.forwarded(out.headers)) if tokens else out
         self._request = request
         return Route(
             self._pool,
@@ -203,7 +213,17 @@ class InboundRequests:
             self._application.timeouts,
             guarded=jwt.headers.union(inspection.fields) if jwt else inspection.fields,
             is_from_proxy=True,
+            is_lenient=is_lenient,
         )
+
+    def _takes_as_sent(self) -> bool:
+        """Whether this is a container whose verdict on the caller is the same for every request."""
+        state = self._state
+        assert state.snapshot is not None
+        verdict = state.rbac.admit(self._source).verdict
+        is_inspected = verdict is not None and (verdict.access.permissions or verdict.access.jwt)
+        is_normalized = state.snapshot.mesh.http.incoming.request_normalization is not None
+        return self.is_lenient and not (is_inspected or is_normalized)
 
     def admit(self) -> Refused | None:
         """Count the request against the service's rate limits."""

@@ -17,7 +17,7 @@ from lictor.connect.proxy.tracing import SpanContext, Tracer
 from .bodies import BufferedBody
 from .channel import Channel
 from .headers import HeaderEdits
-from .parser import Headers, RequestHead
+from .parser import Headers, Irregularity, RequestHead
 from .pool import Key, Pool, PrivateWay
 
 REQUEST_TIMEOUT: Final = 15.0
@@ -56,6 +56,11 @@ class Refused(msgspec.Struct, frozen=True):
     """If set, a new request waits until then for a policy that allows it."""
 
 
+def refusal_of(irregularity: Irregularity) -> Refused:
+    """The reply to an irregular request that cannot be passed as it was sent."""
+    return Refused(irregularity.status, irregularity.reason, "malformed", irregularity.reason)
+
+
 class Route(msgspec.Struct, frozen=True):
     """The route of a request."""
 
@@ -88,6 +93,8 @@ class Route(msgspec.Struct, frozen=True):
     """If outbound, gives the target that an endpoint belongs to."""
     callee_of: Callable[[Key], Callee | None] | None = None
     """Gives the inbound side of an endpoint that the request reaches in one hop."""
+    is_lenient: bool = False
+    """Whether the proxy is a container's, which accepts irregular responses."""
 
 
 @dataclass(slots=True)
@@ -177,6 +184,10 @@ class Side(Counters, Protocol):
     @property
     def max_request_headers_kb(self) -> int:
         """The configured limit on the head of a request; 0 for the default."""
+
+    @property
+    def is_lenient(self) -> bool:
+        """Whether :meth:`decide` gets irregular requests. It refuses them if a rule applies."""
 
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
         """Route or refuse a request by the current configuration. Has no effect on rate limits."""

@@ -25,7 +25,8 @@ from .channel import Channel
 from .exchange import TIMED_OUT, UNREACHABLE
 from .inbound import Application, InboundRequests
 from .interfaces import Refused, Route, Served
-from .parser import MAX_HEAD, RequestHead, request_bytes
+from .irregular import target_of
+from .parser import CONNECT, MAX_HEAD, RequestHead, request_bytes
 from .pool import Attempt, Key, PooledConnection
 from .session import REVOKE_GRACE, traced
 
@@ -116,7 +117,11 @@ class LocalRequests(LocalCall):
         )
         decided: Route | Refused
         try:
-            target = self._target = read(head.target, method=head.method, lenient=True)
+            target = self._target = (
+                target_of(head)
+                if head.irregularity
+                else read(head.target, method=head.method, lenient=True)
+            )
         except BadTarget as error:
             decided = Refused(400, str(error), "malformed", str(error))
         else:
@@ -184,7 +189,7 @@ class LocalRequests(LocalCall):
     def reauthorize(self) -> None:
         """Reset a tunnel or a long request that the new policy denies."""
         if self._head is not None and isinstance(self.decided, Route):
-            grace = 0.0 if self._head.upgrade else REVOKE_GRACE
+            grace = 0.0 if self._head.upgrade or self._head.method == CONNECT else REVOKE_GRACE
             self._io.at(self._io.now + grace, partial(self._reauthorize, self.decided))
 
     def _reauthorize(self, earlier: Route) -> None:

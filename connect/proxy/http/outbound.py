@@ -30,7 +30,8 @@ from .attributes import request_hash, with_pseudo_headers
 from .bodies import MAX_BUFFERED_BY_DEFAULT, BufferedBody, BufferSpace
 from .exchange import OVERFLOW
 from .headers import HeaderEdits, forwarded
-from .interfaces import REQUEST_TIMEOUT, Refused, Route, Served, Timeouts
+from .interfaces import REQUEST_TIMEOUT, Refused, Route, Served, Timeouts, refusal_of
+from .irregular import missing_host
 from .local_requests import LocalCallees
 from .mirror import MAX_MIRRORS, Mirror, shadowed
 from .parser import RequestHead
@@ -206,6 +207,12 @@ class OutboundRequests:
         return snapshot.max_request_headers_kb if snapshot else 0
 
     @property
+    def is_lenient(self) -> bool:
+        """Whether the proxy is a container's."""
+        snapshot = self._state.snapshot
+        return snapshot is not None and snapshot.container is not None
+
+    @property
     def in_flight(self) -> Served | None:
         """The request that has begun and not ended, if any."""
         return self._session.in_flight if self._session else None
@@ -253,10 +260,15 @@ class OutboundRequests:
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
         """Route the request by the discovery chain."""
         upstreams, rng = self.upstreams, self._state.io.rng
+        snapshot = self._state.snapshot
+        is_lenient = snapshot is not None and snapshot.container is not None
+        is_as_sent = is_lenient and not upstreams.routes.has_router
+        if head.irregularity and not is_as_sent:
+            return refusal_of(head.irregularity)
         action = upstreams.routes.action(head, target, rng)
         self._label = action.label
         try:
-            path = action.target(target)
+            path = head.target if is_as_sent else action.target(target)
         except BadTarget as error:
             return Refused(400, str(error), "malformed", str(error))
         endpoints, pool = upstreams.pools[action.resolver]
@@ -268,8 +280,14 @@ class OutboundRequests:
         edits = action.request_headers
         if edits is not None and edits.has_variables:
             edits = edits.expanded(self._facts(head))
+        authority = target.authority
         out = forwarded(
-            head, target=path, authority=target.authority, edits=edits, route=action.route_header
+            head,
+            target=path,
+            authority=missing_host(head, target) if authority and is_as_sent else authority,
+            edits=edits,
+            route=action.route_header,
+            keeps_login=is_lenient,
         )
         route = Route(
             pool,
@@ -281,7 +299,8 @@ class OutboundRequests:
             action.response_headers,
             is_to_proxy=True,
             backend_of=endpoints.backend_of,
-            callee_of=self._callees and partial(self._callees.of, endpoints),
+            callee_of=partial(self._callees.of, endpoints) if self._callees else None,
+            is_lenient=is_lenient,
         )
         if action.response_headers is not None and action.response_headers.has_variables:
             route = replace(route, facts=self._facts(out))
@@ -292,14 +311,18 @@ class OutboundRequests:
             self._backend = NO_BACKEND if route.abort else self._backend
         mirrored = action.mirror and not head.upgrade and _drawn(action.mirror_percent, rng)
         if mirrored or (action.retry is not None and not head.framing.empty):
-            self._body = body = BufferedBody(upstreams.buffers)
-            route = replace(route, body=body)
-            if mirrored:
-                body.on_end = partial(upstreams.mirror, action, out, body)
+            route = self._with_whole_body(route, action if mirrored else None)
         elif head.framing.chunked or 0 < (head.framing.length or 0) <= MAX_BUFFERED_BY_DEFAULT:
             self._body = BufferedBody(upstreams.buffers, MAX_BUFFERED_BY_DEFAULT)
             route = replace(route, body=self._body)
         return route
+
+    def _with_whole_body(self, route: Route, mirrored: Action | None) -> Route:
+        """``route`` with a copy of the body for retries, and for the mirror of ``mirrored``."""
+        self._body = body = BufferedBody(self.upstreams.buffers)
+        if mirrored is not None:
+            body.on_end = partial(self.upstreams.mirror, mirrored, route.head, body)
+        return replace(route, body=body)
 
     def admit(self) -> None:
         """Rate limits apply to inbound requests only."""

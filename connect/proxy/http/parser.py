@@ -8,7 +8,7 @@ Source: RFC 9112; for what is refused, section 11.2 and ``docs/reference/request
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import httptools
 import msgspec
@@ -22,6 +22,7 @@ MAX_HEADERS: Final = 100
 MAX_DIGITS: Final = 20
 """Of a Content-Length. llhttp accepts any number of leading zeros; ``int`` raises on thousands."""
 END_OF_HEAD: Final = b"\r\n\r\n"
+CONNECT: Final = "CONNECT"
 GRPC_STATUS: Final = "grpc-status"
 _DECIDING: Final = frozenset(
     {"host", "content-length", "transfer-encoding", "upgrade", GRPC_STATUS}
@@ -41,6 +42,13 @@ class Malformed(ConnectError):
         super().__init__(reason)
         self.reason = reason
         self.status = status
+
+
+class Irregularity(NamedTuple):
+    """Why the strict rules refuse a request, and with which status; see :mod:`.irregular`."""
+
+    reason: str
+    status: int
 
 
 class Framing(msgspec.Struct, frozen=True):
@@ -76,6 +84,8 @@ class RequestHead(msgspec.Struct, frozen=True):
     version: str = "1.1"
     upgrade: str = ""
     """The requested upgrade protocol in lower case; empty if none."""
+    irregularity: Irregularity | None = None
+    """If set, no permission or route may decide on it."""
 
     @property
     def persistent(self) -> bool:
@@ -152,8 +162,10 @@ class _Sink:
         self.complete = True
 
 
-def parse_request(head: bytes) -> RequestHead:
+def parse_request(head: bytes, *, any_count: bool = False) -> RequestHead:
     """Parse the request in ``head``, which ends with its first empty line.
+
+    ``any_count`` lifts the limit on the number of headers.
 
     Raises:
         Malformed: it is invalid or ambiguous.
@@ -161,9 +173,9 @@ def parse_request(head: bytes) -> RequestHead:
     sink = _Sink()
     parser = httptools.HttpRequestParser(sink)
     _feed(parser, sink, head)
-    headers, version = _checked(sink, parser.get_http_version())
+    headers, version = _checked(sink, parser.get_http_version(), any_count=any_count)
     method = parser.get_method().decode("ascii")
-    if method == "CONNECT":
+    if method == CONNECT:
         raise Malformed("CONNECT is not supported", 501)
     hosts = sink.deciding.get("host", ())
     if len(hosts) > 1 or (version == "1.1" and not hosts):
@@ -179,7 +191,7 @@ def parse_request(head: bytes) -> RequestHead:
     )
 
 
-def parse_response(head: bytes, *, method: str) -> ResponseHead:
+def parse_response(head: bytes, *, method: str, any_count: bool = False) -> ResponseHead:
     """Parse the response in ``head`` to a request with ``method``.
 
     Raises:
@@ -188,7 +200,7 @@ def parse_response(head: bytes, *, method: str) -> ResponseHead:
     sink = _Sink()
     parser = httptools.HttpResponseParser(sink)
     _feed(parser, sink, head)
-    headers, version = _checked(sink, parser.get_http_version())
+    headers, version = _checked(sink, parser.get_http_version(), any_count=any_count)
     status = parser.get_status_code()
     if not 100 <= status <= 999:
         raise Malformed(f"invalid status: {status}")
@@ -220,10 +232,10 @@ def _feed(
         raise Malformed("incomplete headers")
 
 
-def _checked(sink: _Sink, version: str) -> tuple[Headers, str]:
+def _checked(sink: _Sink, version: str, *, any_count: bool) -> tuple[Headers, str]:
     if version not in {"1.0", "1.1"}:
         raise Malformed(f"HTTP/{version} is not supported", 505)
-    if len(sink.headers) > MAX_HEADERS:
+    if len(sink.headers) > MAX_HEADERS and not any_count:
         raise Malformed(f"more than {MAX_HEADERS} header fields", 431)
     return tuple(sink.headers), version
 

@@ -26,6 +26,8 @@ class PlaintextRequests:
     trusts its sidecar to set, the caller's identity and JWT payloads, are removed.
     """
 
+    is_lenient = False
+
     def __init__(
         self,
         state: WorkerState,

@@ -164,9 +164,12 @@ class RouteTable:
 
     def __init__(self, upstream: Upstream) -> None:
         self._routes: list[_Route] = []
+        self.has_router = False
+        """Whether anything but a split applies to requests."""
         if (chain := upstream.chain) is not None:
             only = ChainRoute(definition=Route(), next_node=chain.start_node)
             routes = chain.nodes[chain.start_node].routes or (only,)
+            self.has_router = routes != (only,)
             labels = router_labels(route.definition for route in routes)
             timeout = REQUEST_TIMEOUT if upstream.has_default_timeout else NO_TIMEOUT
             self._routes = [

@@ -23,6 +23,7 @@ from lictor.connect.proxy.tcp.streams import TRUNCATED, Stream
 from lictor.connect.proxy.tracing import SAMPLED, Tracer
 from lictor.connect.traffic.first_bytes import MAX_FIRST_BYTES
 
+from . import irregular
 from .bodies import Body, Counted, reader
 from .channel import Channel
 from .exchange import Exchange
@@ -246,7 +247,8 @@ class Session:
 
     def _note_departure(self) -> None:
         """The downstream has failed or sent EOF; after EOF it may await its response."""
-        if self._served is not None and self._served.left_at is None:
+        is_tunnel = self._exchange is not None and self._exchange.tunnelling
+        if self._served is not None and self._served.left_at is None and not is_tunnel:
             self._served.left_at = self._io.now
 
     def _check_left(self, sent: int, since: float) -> None:
@@ -360,13 +362,23 @@ class Session:
         del self._buffer[: len(raw)]
         self._stop_timer()
         self._served = Served(self._io.now, client=self._client)
-        head = parse_request(raw)
+        try:
+            head = parse_request(raw)
+        except Malformed as error:
+            if not self._side.is_lenient:
+                raise
+            head = irregular.request_in(raw, error)
         self.first_bytes = None
         self._served.method, self._served.request_headers = head.method, head.headers
         try:
-            target = read(head.target, method=head.method, lenient=True)
+            target = (
+                None if head.irregularity else read(head.target, method=head.method, lenient=True)
+            )
         except BadTarget as error:
-            raise Malformed(str(error)) from error
+            if not self._side.is_lenient:
+                raise Malformed(str(error)) from error
+            head, target = irregular.request_in(raw, Malformed(str(error))), None
+        target = target or irregular.target_of(head)
         self._served.path = target.path
         self._begin(head, target)
         return True

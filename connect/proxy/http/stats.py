@@ -9,9 +9,16 @@ from lictor.connect.intentions.path_patterns import pattern_of
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
-from lictor.connect.proxy.stats import FAILURES, REQUEST_SECONDS, REQUESTS, STREAM_CORRECTION
+from lictor.connect.proxy.stats import (
+    FAILURES,
+    OBSERVED,
+    REQUEST_SECONDS,
+    REQUESTS,
+    STREAM_CORRECTION,
+)
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
 from lictor.connect.proxy.tracing import trace_id_of
+from lictor.connect.traffic.first_bytes import REFUSED
 from lictor.connect.traffic.results import LONG_STREAM, classify
 from lictor.connect.traffic.tap import CALLER_LEFT, TappedRequest
 
@@ -55,8 +62,7 @@ def settle(
             latency = None
             tally.timing(STREAM_CORRECTION, direction, peer).observe(duration, -1)
     if route is not None:
-        has_left = what.left_at is not None and what.status != 101
-        state.routes.count(route, result, latency, what.attempts, has_left=has_left)
+        state.routes.count(route, result, latency, what.attempts, has_left=what.left_at is not None)
     elif direction == "inbound" and source:
         key = (what.method, pattern_of(what.path))
         state.paths.count(key, result, latency, what.status, what.grpc_status)
@@ -64,6 +70,7 @@ def settle(
     is_tapped = direction in state.tap.directions
     if not (is_logged or is_tapped or what.span):
         return
+    _count_refusal(state, what, direction, peer)
     # only a caller with a certificate has a proxy that names the route
     received = _received_route(what) if direction == "inbound" and source else ""
     access = Access(
@@ -99,11 +106,18 @@ def settle(
         state.tap.offer(_with_details(tapped(access, result), what, route))
 
 
+def _count_refusal(state: WorkerState, what: Served, direction: str, peer: str) -> None:
+    """Tell the doctor of a message that a container's proxy refused, unless it was unfinished."""
+    is_refused = what.outcome == "malformed" and what.status not in {0, 408}
+    if is_refused and state.snapshot is not None and state.snapshot.container is not None:
+        state.tally.count(OBSERVED, direction, peer, HTTP, REFUSED)
+
+
 def _with_details(record: TappedRequest, what: Served, route: RouteKey | None) -> TappedRequest:
     """Add what the access log lacks."""
     if backend := route[2] if route else what.backend:
         record = replace(record, target=backend.service, subset=backend.subset)
-    if what.left_at is not None and what.status != 101:
+    if what.left_at is not None:
         waited = f"{CALLER_LEFT} after {what.left_at - what.began:.2f}s"
         record = replace(record, reason="; ".join(filter(None, (waited, record.reason))))
     trace_id = what.span.trace_id if what.span else trace_id_of(what.request_headers)
