@@ -9,7 +9,7 @@ from typing import Final
 from lictor.connect.records import Record
 from lictor.shell import command_line
 
-from .first_bytes import OBSERVATIONS, SERVER_FIRST, SILENT
+from .first_bytes import OBSERVATIONS, REFUSED, SERVER_FIRST, SILENT
 
 VALID: Final = "valid"
 """Beside the observations: a request in the protocol that its proxy expected."""
@@ -73,6 +73,13 @@ def compare(
         message = f"{service} is declared as {declared}, but {_SPEAKS[observed]}"
         # a proxy refuses HTTP/2 before the content type arrives, and nearly all of it is gRPC
         command, fix = _correction(service, "grpc" if observed == "http2" else observed, sidecars)
+    elif (refused := weights.get(REFUSED, 0)) >= ENOUGH:
+        problem = "mismatch" if refused >= weights.get(VALID, 0) else "suspected"
+        message = (
+            f"{refused} recent calls to {service} failed, since the proxies cannot safely pass "
+            "their requests or responses as HTTP/1"
+        )
+        command, fix = _correction(service, "other", sidecars)
     elif is_sure and is_undeclared and observed in HTTP_VERSIONS:
         problem = "undeclared"
         message = f"{service} has no declared protocol, so {_BLIND}; {_SPEAKS[observed]}"
@@ -117,6 +124,7 @@ def change_warning(status: ProtocolStatus, protocol: str) -> str:
 def _prevailing(weights: Mapping[str, int]) -> tuple[str, int]:
     """The heaviest observation and its weight. A tie goes to the one that is safer to act on."""
     seen = Counter(weights)
+    del seen[REFUSED]
     silent = seen.pop(SILENT, 0)
     if not (total := seen.total()):
         return SILENT if silent else "", silent

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from lictor.connect.intentions.allow_label import DECLARED_PORT, AllowList
 from lictor.connect.intentions.match import WILDCARD, Rule, decide
 from lictor.connect.records import CONTAINER_NAME, POD_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
+from lictor.connect.units.labels import MESH
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CheckServiceNode
 
@@ -97,6 +98,18 @@ class AllowLabels:
             and bool(allow_list.refusal(source))
             for allow_list in metered(lists)
         )
+
+
+def relabelling(containers: Sequence[Container]) -> str:
+    """The advice for ``containers`` whose calls their declared protocol breaks; empty for none."""
+    if not containers:
+        return ""
+    names = first_names([f"the {each.kind} {each.name} on {each.node}" for each in containers])
+    key = "annotation" if containers[0].kind == "pod" else "label"
+    return (
+        f"Give {names} the {key} {MESH}: tcp, which passes all bytes as they are. HTTP permissions "
+        "and routes do not work with tcp: if the service needs them, change its callers instead."
+    )
 
 
 def failing_ports(facts: Facts) -> Iterator[Finding]:

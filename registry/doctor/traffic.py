@@ -18,7 +18,7 @@ from lictor.shell import command_line, quote
 
 from .calls import ListedEntries, backends, branches, upstreams
 from .cluster import MAX_NAMES, first_names
-from .containers import AllowLabels, containers_in, failing_ports
+from .containers import AllowLabels, Container, containers_in, failing_ports, relabelling
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
@@ -143,10 +143,15 @@ def _faults(facts: Facts) -> Iterator[tuple[set[str], str]]:
 
 def wrong_protocols(facts: Facts) -> Iterator[Finding]:
     """Services have the protocol that their callers speak."""
+    instances = () if isinstance(facts.instances, Unknown) else facts.instances
+    containers: dict[str, list[Container]] = defaultdict(list)
+    for container in containers_in(instances):
+        containers[container.service].append(container)
     for each in metered(known(facts.traffic).protocols):
         if each.problem not in {"", "unobserved"}:
             finding = error if each.problem == "mismatch" else warning
-            yield finding(each.service, each.message, each.fix)
+            labelled = containers[each.service] if each.problem in {"mismatch", "suspected"} else []
+            yield finding(each.service, each.message, relabelling(labelled) or each.fix)
     _require_all_edges(facts)
 
 

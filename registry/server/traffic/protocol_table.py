@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeAlias
 
 from lictor.connect.discovery.compiler import declared_protocol
 from lictor.connect.discovery.config_entries import GLOBAL, ProxyDefaults, ServiceDefaults
-from lictor.connect.traffic.first_bytes import OBSERVATIONS
+from lictor.connect.traffic.first_bytes import OBSERVATIONS, REFUSED
 from lictor.connect.traffic.protocols import ENOUGH, VALID, ProtocolStatus, compare
 from lictor.connect.traffic.telemetry import EdgeCount, ProxyStatus
 from lictor.registry.limits.budget import metered, ordered
@@ -67,8 +67,10 @@ class ProtocolTable:
             if not calls.admits(edge.source, edge.destination):
                 continue
             series, closed = series_key(edge), _known(edge.observed)
-            if edge.protocol == "http" and (valid := edge.requests - sum(closed.values())) > 0:
-                closed[VALID] = valid
+            refused = (edge.observed or {}).get(REFUSED, 0)  # may include the other observations
+            valid = edge.requests - max(refused, sum(closed.values()))
+            if edge.protocol == "http":
+                closed |= {seen: n for seen, n in ((VALID, valid), (REFUSED, refused)) if n > 0}
             for seen, count in (closed or {"": 0}).items():
                 self._count((series, seen), count, owner, now)
             for seen, count in {"": edge.open, **_known(edge.observed_open)}.items():
@@ -122,6 +124,8 @@ def summarize_protocols(
         outbound, inbound = ends[*edge, "outbound"], ends[*edge, "inbound"]
         # what an HTTP caller's proxy passes on is valid, whatever it has received
         weights[edge[1]] += (outbound or inbound) if edge[2] == "http" else _one(outbound, inbound)
+        if outbound:  # the callee's permissions can refuse what the caller's proxy has passed
+            weights[edge[1]][REFUSED] += inbound[REFUSED]
     sidecars: dict[str, set[str]] = defaultdict(set)
     for proxy in metered(proxies):
         sidecars[proxy.service].add(proxy.data_plane)
