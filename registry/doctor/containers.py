@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 from lictor.connect.intentions.allow_label import DECLARED_PORT, AllowList
 from lictor.connect.intentions.match import WILDCARD, Rule, decide
 from lictor.connect.records import CONTAINER_NAME, POD_NAME, PUBLIC_PORTS, PUBLISHED_PORTS
-from lictor.connect.units.labels import MESH
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CheckServiceNode
 
@@ -107,7 +106,7 @@ def relabelling(containers: Sequence[Container]) -> str:
     names = first_names([f"the {each.kind} {each.name} on {each.node}" for each in containers])
     key = "annotation" if containers[0].kind == "pod" else "label"
     return (
-        f"Give {names} the {key} {MESH}: tcp, which passes all bytes as they are. HTTP permissions "
+        f"Give {names} the {key} lictor.mesh: tcp, which passes all bytes. HTTP permissions "
         "and routes do not work with tcp: if the service needs them, change its callers instead."
     )
 
