@@ -1,4 +1,6 @@
 # nginx -> api -> redis in a mesh. None of the three programs knows of Lictor.
+# The include gives this project a Lictor of its own. For one that serves all projects of a host,
+# see docs/guides/docker.md.
 #
 #   docker compose up --detach
 #   curl http://127.0.0.1:8080/
