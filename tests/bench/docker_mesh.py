@@ -1,5 +1,6 @@
 """How much later a shop of eleven containers serves in the mesh, and the mesh's memory.
 
+The Lictor of deploy/host.yml runs before the shop starts.
 ``make compose-test ARGS="--own --only bench"`` provides an engine, and builds the image. To compare
 images on a running engine, name them: ``PYTHONPATH=tests python -m bench.docker_mesh old lictor``.
 """
@@ -12,8 +13,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from contextlib import closing, contextmanager, suppress
-from datetime import datetime
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPException
 from pathlib import Path
 from statistics import median
@@ -25,11 +25,13 @@ from docker.utils import kwargs_from_env
 from support.polling import attempts
 from support.processes import REPOSITORY
 
-from lictor.connect.units.model import CLOSED
-from lictor.sync.docker.mesh_plan import SUFFIX
-
 ROUNDS = 5
 PROJECT = "lictor-bench"
+LICTOR = f"{PROJECT}-host"
+PARTS = {"the agent": "lictor", "the sync": "lictor-sync", "the proxy": "lictor-proxy"}
+"""The Compose services that have all processes of the mesh."""
+FURTHER = 10
+"""Containers that are added to the shop, for the memory that each of them costs."""
 PORT = 18080
 SETTLE_TIME = 5
 STORES = "db", "cache", "queue"
@@ -98,20 +100,29 @@ def shop(folder, *, is_meshed):
     for name, it in services.items():
         services[name] = it | {"labels": {"lictor.mesh": "tcp" if name in STORES else "http"}}
     services["nginx"]["labels"]["lictor.public"] = "80"
-    return {"include": [str(REPOSITORY / "deploy/lictor.yml")], "services": services}
+    return {"services": services}
 
 
 @contextmanager
-def serving(image):
-    """Start the shop with new volumes, and yield the seconds until it serves.
+def lictor(image):
+    """Run deploy/host.yml with new volumes."""
+    variables = "env", f"LICTOR_IMAGE={image}", "LICTOR_PORT=0"
+    compose = *variables, "docker", "compose", "-p", LICTOR, "-f", REPOSITORY / "deploy/host.yml"
+    try:
+        run(*compose, "up", "--detach", "--no-build", "--wait", seconds=120)
+        time.sleep(SETTLE_TIME)
+        yield
+    finally:
+        run(*compose, "down", "--volumes", "--timeout=0", seconds=120)
 
-    Without an ``image``, the shop has no mesh.
-    """
+
+@contextmanager
+def serving(*, is_meshed):
+    """Start the shop, and yield the seconds until it serves."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "compose.json")
-        file.write_text(json.dumps(shop(file.parent, is_meshed=bool(image))))
-        variables = "env", f"LICTOR_IMAGE={image}", "LICTOR_PORT=0"
-        compose = *variables, "docker", "compose", "--progress=quiet", "-p", PROJECT, "-f", file
+        file.write_text(json.dumps(shop(file.parent, is_meshed=is_meshed)))
+        compose = "docker", "compose", "--progress=quiet", "-p", PROJECT, "-f", file
         began, opener = time.monotonic(), build_opener(ProxyHandler({}))
         try:
             with subprocess.Popen([*compose, "up", "--detach", "--no-build"]):
@@ -123,9 +134,6 @@ def serving(image):
             yield seconds
         finally:
             run(*compose, "down", "--volumes", "--timeout=0", seconds=120)
-            for _ in attempts("the end of the sidecars", seconds=60, interval=0.5):
-                if not run("docker", "ps", "-aq", f"--filter=name={PROJECT}-", seconds=30):
-                    break
 
 
 def cpu_time(api, name):
@@ -146,46 +154,37 @@ def memory(api, name):
     return total / 1024
 
 
-def gap(api, name):
-    """Seconds from a container's start until its sidecar has closed its ports."""
-    lines = api.logs(name + SUFFIX, timestamps=True).decode().splitlines()
-    closed = next(it.split()[0] for it in lines if CLOSED in it)
-    started = api.inspect_container(name)["State"]["StartedAt"]
-    return (datetime.fromisoformat(closed) - datetime.fromisoformat(started)).total_seconds()
-
-
 def mesh_figures(api):
-    """Measure the mesh of the running shop, and then a further container that has Envoy."""
-    agent, sync = f"{PROJECT}-lictor-1", f"{PROJECT}-lictor-sync-1"
-    names = [f"{PROJECT}-{it}-1" for it in (*STORES, *CALLS, "nginx")]
-    sidecars = [it + SUFFIX for it in names]
-    figures = {
-        "CPU time of the agent, s": cpu_time(api, agent),
-        "CPU time of the sync, s": cpu_time(api, sync),
-        "CPU time of all sidecars, s": sum(cpu_time(api, it) for it in sidecars),
-        "median gap, s": median(gap(api, it) for it in names),
-        "longest gap, s": max(gap(api, it) for it in names),
-    }
-    time.sleep(SETTLE_TIME)
-    figures |= {
-        "a built-in sidecar, MB": median(memory(api, it) for it in sidecars),
-        "the agent, MB": memory(api, agent),
-        "the sync, MB": memory(api, sync),
-        "the whole mesh, MB": sum(memory(api, it) for it in (agent, sync, *sidecars)),
-    }
-    name = f"{PROJECT}-grpc"
-    labels = "--label=lictor.mesh=grpc", f"--label=com.docker.compose.project={PROJECT}"
-    flags = "--detach", f"--name={name}", f"--network={PROJECT}_default", "--expose=80", *labels
-    try:
-        run("docker", "run", *flags, python_image(), "python3", "-c", SERVER, seconds=60)
+    """Measure the mesh of the running shop, then with further containers, and then with Envoy."""
+    parts = {title: f"{LICTOR}-{service}-1" for title, service in PARTS.items()}
+
+    def settled_memory():
         time.sleep(2 * SETTLE_TIME)
-        return figures | {
-            "gap of a later container, s": gap(api, name),
-            "a sidecar with Envoy, MB": memory(api, name + SUFFIX),
-            "the agent with Envoy, MB": memory(api, agent),
-        }
-    finally:
-        run("docker", "rm", "--force", name, seconds=60)
+        return {title: memory(api, name) for title, name in parts.items()}
+
+    def add(protocol, number):
+        """Start a service of its own, which all others may call."""
+        name = f"{PROJECT}-{protocol}-{number}"
+        flags = f"--name={name}", f"--network={PROJECT}_default", f"--label=lictor.mesh={protocol}"
+        program = python_image(), "python3", "-c", SERVER
+        added.callback(run, "docker", "rm", "--force", name, seconds=60)
+        run("docker", "run", "--detach", "--expose=80", *flags, *program, seconds=60)
+
+    figures = {f"CPU time of {title}, s": cpu_time(api, name) for title, name in parts.items()}
+    with ExitStack() as added:
+        with_shop = settled_memory()
+        for number in range(FURTHER):
+            add("http", number)
+        with_further = sum(settled_memory().values())
+        add("grpc", 0)
+        with_envoy = sum(settled_memory().values())
+    whole = sum(with_shop.values())
+    return figures | {
+        **{f"{title}, MB": megabytes for title, megabytes in with_shop.items()},
+        "the whole mesh, MB": whole,
+        "each further container, MB": (with_further - whole) / FURTHER,
+        "the first with Envoy, MB": with_envoy - with_further,
+    }
 
 
 def main(images, rounds=ROUNDS):
@@ -193,10 +192,10 @@ def main(images, rounds=ROUNDS):
     rows = defaultdict(lambda: defaultdict(list))
     with closing(APIClient(**kwargs_from_env())) as api:
         for _ in range(rounds):
-            with serving("") as plain:
+            with serving(is_meshed=False) as plain:
                 pass
             for image in images:
-                with serving(image) as meshed:
+                with lictor(image), serving(is_meshed=True) as meshed:
                     times = {"without the mesh, s": plain, "in the mesh, s": meshed}
                     figures = times | {"later by, s": meshed - plain} | mesh_figures(api)
                 for name, value in figures.items():
