@@ -28,6 +28,7 @@ from . import sockets
 from .interfaces import Listening, Ready, Socket
 from .resolver import HostResolver
 from .shared_memory import SharedMemory, size_of
+from .splice import splice
 
 MAX_PORT: Final = 65535
 MAX_EVENTS: Final = 64
@@ -276,6 +277,10 @@ class EpollIO:
             return cast("socket.socket", one).recv(max_bytes, socket.MSG_PEEK)
         except BlockingIOError:
             return b""
+
+    def splice(self, source: Socket, target: Socket, max_bytes: int) -> tuple[int, bytes]:
+        """Pass up to ``max_bytes`` on; return their number, and those that were not sent."""
+        return splice(source.fileno(), target.fileno(), max_bytes)
 
     def failure(self, one: Socket) -> OSError | None:
         """The pending error of a socket."""

@@ -169,6 +169,12 @@ class WorkerIO(Private, Protocol):
     def peek(self, socket: Socket, max_bytes: int = 1) -> bytes:
         """The next bytes, which stay unread; empty if there are none. Raises OSError."""
 
+    def splice(self, source: Socket, target: Socket, max_bytes: int) -> tuple[int, bytes]:
+        """Pass up to ``max_bytes`` on; return their number, and those that ``target`` did not take.
+
+        After 0, only a read tells whether there is nothing, EOF or urgent data. Raises OSError.
+        """
+
     def failure(self, socket: Socket) -> OSError | None:
         """The pending error of a socket."""
 

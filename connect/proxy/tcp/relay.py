@@ -93,19 +93,30 @@ class _End:
             return False
         stream, target = self.stream, self.target
         try:
-            content = stream.read_bulk(max_bytes)
-            if count := len(content):
-                self.bytes_read += count
-                if self.observer is not None:
-                    self.observer(bytes(content[:MAX_FIRST_BYTES]))
+            count = 0 if self.secured or self.observer else self._splice(max_bytes)
+            if count := count or self._copy(max_bytes):
                 self.is_bulk = count >= RECORD_BYTES
-                target.write(content)
         except OSError as error:
             self.relay.fail(error_text(error))
             return False
         if stream.more or stream.ended or stream.pending or target.pending:
             self.relay.resume(self)
         return count >= max_bytes - RECORD_BYTES and bool(self.mask & READ)
+
+    def _splice(self, max_bytes: int) -> int:
+        count, rest = self.relay.io.splice(self.stream.socket, self.target.socket, max_bytes)
+        self.bytes_read += count
+        if rest:
+            self.target.keep(rest, 0)
+        return count
+
+    def _copy(self, max_bytes: int) -> int:
+        if content := self.stream.read_bulk(max_bytes):
+            self.bytes_read += len(content)
+            if self.observer is not None:
+                self.observer(bytes(content[:MAX_FIRST_BYTES]))
+            self.target.write(content)
+        return len(content)
 
     def on_eof(self) -> None:
         """The socket reached EOF; for TLS, without close_notify."""

@@ -6,7 +6,7 @@ import errno
 import os
 from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from random import Random
 
 from lictor.connect.proxy.io import epoll
@@ -312,6 +312,13 @@ class MemoryIO:
 
     def peek(self, one, max_bytes=1) -> bytes:
         return bytes(one.arrived[:max_bytes])
+
+    def splice(self, source, target, max_bytes) -> tuple[int, bytes]:
+        content, sent = b"", 0
+        with suppress(BlockingIOError):
+            content = source.recv(max_bytes)
+            sent = target.send(content) if content else 0
+        return len(content), content[sent:]
 
     def failure(self, one) -> OSError | None:
         if one.was_reset:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import socket
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -248,3 +250,46 @@ def test_an_inherited_descriptor_is_a_socket():
         ours.sendall(b"x")
         assert inherited.recv_into(memoryview(bytearray(4))) == 1
         inherited.close()
+
+
+@pytest.fixture
+def spliced():
+    """A writer, the two sockets between which bytes are spliced, and a reader."""
+    with ExitStack() as stack, socket.create_server(("127.0.0.1", 0)) as server:
+        ends = []
+        for _ in range(2):
+            ends.append(stack.enter_context(socket.create_connection(server.getsockname(), 10)))
+            ends.append(stack.enter_context(server.accept()[0]))
+        ends[2].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        for end in ends[1:3]:
+            end.settimeout(0.0)
+        yield ends
+
+
+def test_a_splice_returns_what_a_full_target_did_not_take(spliced):
+    (writer, source, target, reader), system, content, rest = spliced, EpollIO(), b"", b""
+    for _ in range(10_000):
+        writer.sendall(chunk := os.urandom(20_000))
+        content += chunk
+        select.select([source], [], [], 10)
+        count, rest = system.splice(source, target, 1 << 20)
+        assert count == len(chunk)
+        if rest:
+            break
+    target.close()
+    with reader.makefile("rb") as received:
+        assert rest
+        assert received.read() + rest == content
+
+
+def test_a_failed_splice_leaves_no_byte_for_another_connection(spliced):
+    (writer, source, target, reader), system = spliced, EpollIO()
+    writer.sendall(b"secret")
+    select.select([source], [], [], 10)
+    target.shutdown(socket.SHUT_WR)
+    with pytest.raises(BrokenPipeError):
+        system.splice(source, target, 99)
+    reader.sendall(b"other")
+    select.select([target], [], [], 10)
+    assert system.splice(target, source, 99) == (5, b"")
+    assert writer.recv(99) == b"other"
