@@ -93,11 +93,20 @@ ALLOWED_CALLS = {
     "src/lictor/process/systemd.py": SOCKETS,
     "src/lictor/run/systemd.py": SOCKETS,
     "src/lictor/run/firewall/lasting_tables.py": {"time.sleep"},
-    # a container's sockets, which are opened as root before there is a runtime
+    # a unit's network and its sockets, which a process without a runtime opens, and passes on
+    "connect/firewall/connections.py": SOCKETS,
     "connect/firewall/netlink.py": SOCKETS,
-    "src/lictor/run/container/__main__.py": {"time.sleep"},
-    "src/lictor/run/container/network.py": SOCKETS | {"socket.create_server"},
-    "src/lictor/run/container/resolver.py": SOCKETS,
+    "connect/proxy/io/supply.py": SOCKETS,
+    "connect/proxy/worker/units.py": SOCKETS,
+    "connect/units/control.py": SOCKETS | FILES,
+    "connect/units/link.py": SOCKETS,
+    "connect/units/namespace.py": FILES,
+    "connect/units/network.py": SOCKETS,
+    "connect/units/parent.py": SOCKETS,
+    "connect/units/socket_maker.py": SOCKETS,
+    "src/lictor/run/container/node.py": SOCKETS,
+    "src/lictor/run/container/unit_network.py": {"asyncio.timeout"},
+    "src/lictor/run/pod/network.py": SOCKETS | {"socket.create_server"},
     # a Unix socket that knows its caller, also for commands, which have no event loop
     "src/lictor/client/http/host_tokens.py": {"socket.socket"},
     # the machine's own addresses

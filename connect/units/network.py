@@ -112,6 +112,16 @@ class UnitNetwork:
         """Whether :meth:`advance` has nothing left to do."""
         return self.is_closed and not (self.obstacle or self._unknown)
 
+    @property
+    def marks_calls(self) -> bool:
+        """Whether the rules mark the proxy's calls. If not, each socket must mark its own."""
+        return self._rules.marks_calls
+
+    def admit_unmarked(self, callers: tuple[str, ...]) -> None:
+        """Lead the calls from these addresses to the proxy, although they have no mark."""
+        if self.dns is not None and callers != self._rules.unmarked_callers:
+            self._install(replace(self._rules, unmarked_callers=callers))
+
     def advance(self, unit: Unit, members: Container[str], *, now: float) -> None:
         """Do what is missing for ``unit``. ``members`` has the addresses of the mesh's units."""
         is_changed, self.unit = unit != self.unit, unit

@@ -182,8 +182,16 @@ class Parent:
         for placed in desired.units:
             if placed.process not in self._ended:
                 self._guarded(placed.process, partial(self._advance, placed, members))
+        self._admit_unmarked()
         self._supervisor.update(desired)
         self._update_hold(renew=renew)  # P1
+
+    def _admit_unmarked(self) -> None:
+        """Envoy makes its own sockets, so its calls have no mark where no rule can set one."""
+        units = (each.unit for each in self._networks.values() if not each.marks_calls)
+        callers = tuple(address for unit in units if unit.needs_envoy for address in unit.addresses)
+        for process, network in self._networks.items():
+            self._guarded(process, partial(network.admit_unmarked, callers))
 
     def _advance(self, placed: PlacedUnit, members: Set[str]) -> None:
         process = placed.process

@@ -72,7 +72,10 @@ class UnitRules:
     redirected: Redirected = Redirected()  # noqa: RUF009 - immutable
     earlier: Earlier = Earlier()  # noqa: RUF009
     marks_calls: bool = True
-    """Whether only a call with ``MESH_DSCP`` reaches the proxy. A cloud may clear that mark."""
+    """Whether a rule marks the proxy's calls with ``MESH_DSCP``. In a user namespace, none may."""
+    unmarked_callers: tuple[str, ...] = ()
+    """The addresses whose calls reach the proxy without that mark. A pod takes those of all, since
+    a cloud may clear it."""
     logs_udp: bool = False
 
 
@@ -226,7 +229,8 @@ def _from_host(unit: Unit, address: str, port: str) -> list[str]:
 
 
 def _mesh_calls(rules: UnitRules) -> list[str]:
-    return _marked(MESH_DSCP) if rules.marks_calls else [SYN]
+    unmarked = (f"{SYN} {family_of(host)} saddr {host}" for host in rules.unmarked_callers)
+    return [SYN] if rules.unit.pod else [*_marked(MESH_DSCP), *unmarked]
 
 
 def _probes(unit: Unit) -> list[str]:

@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 import structlog
 
+from lictor.connect.firewall.sources import MESH_DSCP
+from lictor.connect.proxy.io.sockets import mark
 from lictor.connect.proxy.io.supply import ARGUMENTS, MAX_BATCH, Kind
 
 from .namespace import entered
@@ -22,6 +24,7 @@ class _Supplied(NamedTuple):
     channel: socket.socket
     network: int
     user: int
+    is_marked: bool
 
 
 class SocketMaker:
@@ -32,10 +35,13 @@ class SocketMaker:
         self._supplied: dict[int, _Supplied] = {}
         threading.Thread(target=self._run, name="sockets", daemon=True).start()
 
-    def open_channel(self, network: int, user: int) -> socket.socket:
-        """A channel for sockets of ``user`` in ``network``. It works until its last copy closes."""
+    def open_channel(self, network: int, user: int, *, is_marked: bool) -> socket.socket:
+        """A channel for sockets of ``user`` in ``network``. It works until its last copy closes.
+
+        With ``is_marked``, the packets of its TCP sockets have the mark of the mesh.
+        """
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._supplied[ours.fileno()] = _Supplied(ours, os.dup(network), user)
+        self._supplied[ours.fileno()] = _Supplied(ours, os.dup(network), user, is_marked)
         self._epoll.register(ours, select.EPOLLIN)
         return theirs
 
@@ -66,6 +72,8 @@ class SocketMaker:
                     stack.enter_context(socket.socket(*arguments))
                     for _ in range(min(count, MAX_BATCH))
                 ]
+            for each in made if supplied.is_marked and kind in {Kind.TCP, Kind.TCP6} else ():
+                mark(each, MESH_DSCP)
             socket.send_fds(reply, [b"+"], [each.fileno() for each in made])
 
     def _end(self, supplied: _Supplied) -> None:

@@ -166,7 +166,9 @@ class Supervisor:
                 continue
             udp_log = [network.dropped_udp] if network.dropped_udp else []
             opened = link.Opened(process, network.unit, network.name_server, bool(udp_log))
-            with self._maker.open_channel(network.namespace.descriptor, network.user) as supply:
+            with self._maker.open_channel(
+                network.namespace.descriptor, network.user, is_marked=not network.marks_calls
+            ) as supply:
                 link.send(to_proxy, opened, [supply, network.dns, *udp_log, *network.listeners])
             self._opened[process], self._sent = network.dns, None
         units = (link.Served(key, each.unit, _earlier_calls(each)) for key, each in served.items())

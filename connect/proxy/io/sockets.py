@@ -117,6 +117,15 @@ def connect(
     return one, outcome == 0
 
 
+def mark(one: socket.socket, dscp: int) -> socket.socket:
+    """Put ``dscp`` into the header of each packet that ``one`` sends, and return ``one``."""
+    if one.family == socket.AF_INET6:
+        one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, dscp << 2)
+    else:
+        one.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, dscp << 2)
+    return one
+
+
 def address_of(name: tuple[str, int] | str | bytes) -> Address:
     """The result of ``getsockname`` or ``getpeername``; an IPv4-mapped address becomes IPv4."""
     if isinstance(name, str | bytes):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Sequence
-from typing import Final, override
+from typing import override
 
 from lictor.connect.firewall.sources import PROBE_DSCP
 from lictor.connect.proxycfg.snapshot import Address
@@ -19,9 +19,6 @@ from .interfaces import Listening, Socket
 from .nested import NestedIO, Scheduler
 from .resolver import HostResolver
 from .supply import SocketSupply
-
-PROBE_CLASS: Final = PROBE_DSCP << 2
-"""The second byte of an IP header, whose first six bits are the DSCP."""
 
 
 class UnitIO(NestedIO):
@@ -83,12 +80,7 @@ class UnitIO(NestedIO):
         """Begin a connection that a neighbor's kernel answers, and no program sees."""
 
         def marked(family: int) -> socket.socket:
-            probe = self._supply.tcp(family)
-            if family == socket.AF_INET6:
-                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, PROBE_CLASS)
-            else:
-                probe.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, PROBE_CLASS)
-            return probe
+            return sockets.mark(self._supply.tcp(family), PROBE_DSCP)
 
         return sockets.connect((address.host, address.port), new_socket=marked)[0]
 

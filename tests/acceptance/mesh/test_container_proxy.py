@@ -158,9 +158,8 @@ def test_the_network_still_decides_and_the_program_sees_the_dialed_address(host,
         )
         assert echoes(link)
         rule = f"ip saddr {web.address} ip daddr {db.address} drop"
-        host.outside.run(
-            f"nft add table bridge apart {{ chain c {{ type filter hook forward priority 0; {rule}; }}; }}"
-        )
+        chain = f"chain apart {{ type filter hook forward priority 0; {rule}; }}"
+        host.outside.run(f"nft add table bridge apart {{ {chain}; }}")
         wait_for("the end of the call", lambda: not echoes(link), seconds=10)
     assert not greeting(web, db.address, timeout=0.5)
     host.outside.run("nft delete table bridge apart")
