@@ -57,11 +57,12 @@ bench: $(STAMP) $(BENCH)/.installed  ## Run the README's benchmarks beside Consu
 	@tests/acceptance/get_peers.sh || true
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.suite --only "$(ONLY)" $(ARGS)
 
-bench-proxy: $(BENCH)/.installed  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no proxy (needs wrk)
+bench-proxy: $(BENCH)/.installed  ## Benchmark sidecar pairs and the containers' proxy: Lictor, Consul, Envoy and no proxy (needs wrk and root)
 	@tests/acceptance/get_peers.sh || true
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.balancing
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.node_proxy
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.run
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.container_calls
 	PYTHONPATH=tests $(BENCH)/bin/python -m bench.proxy $(ARGS)
 
 release-check: $(STAMP)  ## Run every fixed scenario that CI does not; resumes unless FRESH=1 (ONLY=part,part)

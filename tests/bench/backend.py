@@ -19,8 +19,8 @@ ENDLESS = b"z" * (1 << 20)
 class Backend:
     """One epoll loop; nobody sends it more than one request at a time on a connection."""
 
-    def __init__(self, port: int) -> None:
-        self.listener = socket.create_server(("127.0.0.1", port), backlog=4096)
+    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+        self.listener = socket.create_server((host, port), backlog=4096)
         self.listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.listener.setblocking(False)
         self.epoll = select.epoll()
@@ -71,4 +71,4 @@ class Backend:
 
 
 if __name__ == "__main__":
-    Backend(int(sys.argv[1])).run()
+    Backend(int(sys.argv[1]), *sys.argv[2:]).run()

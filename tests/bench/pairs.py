@@ -128,9 +128,9 @@ def await_way(port: int) -> None:
     wait_for("a way through", lambda: answers(port), seconds=60)
 
 
-def answers(port: int) -> bool:
+def answers(port: int, host: str = "127.0.0.1") -> bool:
     try:
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as connected:
+        with socket.create_connection((host, port), timeout=5) as connected:
             connected.sendall(b"GET / HTTP/1.1\r\nHost: b\r\n\r\n")
             return connected.recv(100).startswith(b"HTTP/1.1 200")
     except OSError:

@@ -62,14 +62,14 @@ class Column(msgspec.Struct):
         return self.sides[side] / self.sides[other] if self.sides.get(other) else None
 
 
-def bulk(port: int, seconds: float, *, connections: int) -> float:
+def bulk(port: int, seconds: float, *, connections: int, host: str = "127.0.0.1") -> float:
     """MB/s of the application's bytes, over so many connections at once."""
     received = [0] * connections
     stop = time.perf_counter() + seconds + 0.3
 
     def read(number: int) -> None:
         buffer = bytearray(1 << 20)
-        with socket.create_connection(("127.0.0.1", port), timeout=10) as connected:
+        with socket.create_connection((host, port), timeout=10) as connected:
             connected.sendall(b"GET /bulk HTTP/1.1\r\nHost: b\r\n\r\n")
             while time.perf_counter() < stop:
                 received[number] += connected.recv_into(buffer)
@@ -86,11 +86,13 @@ def bulk(port: int, seconds: float, *, connections: int) -> float:
     return rate
 
 
-def wrk(port: int, seconds: float, *, connections: int, close: bool = False) -> tools.Measured:
+def wrk(
+    port: int, seconds: float, *, connections: int, close: bool = False, host: str = "127.0.0.1"
+) -> tools.Measured:
     """Requests; with ``close``, each on a connection of its own."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", "--latency"]
     more = ["-H", "Connection: close"] if close else []
-    url = f"http://127.0.0.1:{port}/"
+    url = f"http://{host}:{port}/"
     return tools.read_wrk(tools.run([*command, *more, url], seconds=seconds))
 
 

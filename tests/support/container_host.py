@@ -156,6 +156,9 @@ class ContainerHost:
         wait_for("the parent", self.sync)
 
     def start_parent(self):
+        self.parent = self.parent_process("data")
+
+    def parent_process(self, data_dir):
         script = ""
         for path in {processes.REPOSITORY, Path(sys.base_prefix)}:
             if closed := [each for each in path.parents if not each.stat().st_mode & 0o001]:
@@ -165,10 +168,10 @@ class ContainerHost:
                     "spare": tempfile.mkdtemp(dir=self.folder),
                 }
                 script += EXPOSE.format(**{key: shlex.quote(str(it)) for key, it in paths.items()})
-        program = sys.executable, "-P", "-m", control.PARENT_MODULE, self.folder / "data"
+        program = sys.executable, "-P", "-m", control.PARENT_MODULE, self.folder / data_dir
         command = ["unshare", "--mount", "sh", "-c", f'{script} exec "$@"', "sh", *program]
         with (self.folder / "parent.log").open("ab") as log:
-            self.parent = self.outside(subprocess.Popen, command, stdout=log, stderr=log)
+            return self.outside(subprocess.Popen, command, stdout=log, stderr=log)
 
     def stop_parent(self, number=signal.SIGTERM):
         if self.parent is not None:
@@ -224,10 +227,13 @@ class ContainerHost:
                 outside=tuple(replace(it, cgroup="") for it in plan.processes(plan.outside)),
             )
             try:
-                self.status = control.exchange(self.folder / "data", desired)
+                self.status = self.exchange(desired)
             except OSError:
                 return False
             return True
+
+    def exchange(self, desired):
+        return control.exchange(self.folder / "data", desired)
 
     def _keep_syncing(self, stop):
         while not stop.wait(RENEWAL):
