@@ -64,6 +64,7 @@ class Redirect(Struct, frozen=True, tag=True):
     process: Process
     networks: tuple[str, ...]
     ports: tuple[int, ...]
+    places: tuple[tuple[str, int], ...]
 
 
 class Cut(Struct, frozen=True, tag=True):

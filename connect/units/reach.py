@@ -154,7 +154,16 @@ def redirected_for(
     }
     external = (upstream.external for upstream in snapshot.upstreams if upstream.external)
     named_ports = {address.port for address in external if not is_ip(address.host)}
-    return Redirected((str(VIRTUAL_NETWORK), *sorted(addresses)), tuple(sorted(named_ports)))
+    # a replica answers for a container that is gone, but only at the declared port
+    places = {
+        (canonical_host(address.host), address.port)
+        for upstream in snapshot.upstreams
+        if upstream.containers or _has_endpoints(upstream)
+        for address in upstream.neighbor_addresses
+        if address.host not in hosts and address.host not in omit
+    }
+    networks = str(VIRTUAL_NETWORK), *sorted(addresses)
+    return Redirected(networks, tuple(sorted(named_ports)), tuple(sorted(places)))
 
 
 def _hosts_of(upstream: Upstream) -> Iterator[str]:
@@ -163,5 +172,3 @@ def _hosts_of(upstream: Upstream) -> Iterator[str]:
     yield from (host for container in upstream.containers for host in container.hosts)
     if upstream.external is not None:
         yield upstream.external.host
-    if upstream.containers or _has_endpoints(upstream):  # or nothing answers for a former address
-        yield from (address.host for address in upstream.neighbor_addresses)

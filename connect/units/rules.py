@@ -11,7 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_interface, ip_network
+from ipaddress import (
+    IPv4Network,
+    IPv6Network,
+    collapse_addresses,
+    ip_address,
+    ip_interface,
+    ip_network,
+)
 from typing import Final, NamedTuple
 
 from lictor.connect.firewall.rules import SYN, deletion, family_of
@@ -50,6 +57,8 @@ class Redirected(NamedTuple):
     networks: tuple[str, ...] = ("0.0.0.0/0", "::/0")
     ports: tuple[int, ...] = ()
     """Redirected at any address."""
+    places: tuple[tuple[str, int], ...] = ()
+    """Addresses that are redirected at one port only."""
 
 
 class Earlier(NamedTuple):
@@ -105,10 +114,15 @@ def _redirected_sets(redirected: Redirected) -> dict[str, list[str]]:
     networks = [ip_network(text) for text in redirected.networks]
     ipv4 = collapse_addresses(each for each in networks if isinstance(each, IPv4Network))
     ipv6 = collapse_addresses(each for each in networks if isinstance(each, IPv6Network))
-    if any("%" in text for text in redirected.networks):
+    if any("%" in text for text in (*redirected.networks, *dict(redirected.places))):
         raise ValueError("an address has a zone, which can be any text")
     ports = [f"{port:d}" for port in sorted({*redirected.ports}) if 0 < port < 65536]
-    return {"mesh_ip": [*map(str, ipv4)], "mesh_ip6": [*map(str, ipv6)], "mesh_ports": ports}
+    sets = {"mesh_ip": [*map(str, ipv4)], "mesh_ip6": [*map(str, ipv6)], "mesh_ports": ports}
+    sets |= {f"places_{family}": [] for family in _ADDRESS_TYPES}
+    for host, port in sorted({*redirected.places}):
+        if 0 < port < 65536:
+            sets[f"places_{family_of(host)}"].append(f"{ip_address(host)} . {port:d}")
+    return sets
 
 
 def _table(name: str, rules: UnitRules, *flags: str, logs_udp: bool = False) -> str:
@@ -125,6 +139,7 @@ def _table(name: str, rules: UnitRules, *flags: str, logs_udp: bool = False) -> 
             "postrouting nat": _sources(rules.unit),
         }
         kinds = [*(f"{kind}; flags interval" for kind in _ADDRESS_TYPES.values()), "inet_service"]
+        kinds += (f"{kind} . inet_service" for kind in _ADDRESS_TYPES.values())
         sets = _redirected_sets(rules.redirected).items()
         for (set_name, elements), kind in zip(sets, kinds, strict=True):
             content = f" elements = {_set_of(elements)};" if elements else ""
@@ -275,7 +290,8 @@ def _to_proxy(rules: UnitRules) -> list[str]:
     to_resolver = f"udp dport 53 redirect to :{DNS_PORT}"
     # Envoy runs outside the container, and so takes the host's name server for the container's
     for_envoy = [f"{_FROM_PROXY} ip daddr != {rules.name_server} {to_resolver}"]
-    destinations = ("ip daddr @mesh_ip", "ip6 daddr @mesh_ip6", "tcp dport @mesh_ports")
+    destinations = ["ip daddr @mesh_ip", "ip6 daddr @mesh_ip6", "tcp dport @mesh_ports"]
+    destinations += (f"{family} daddr . tcp dport @places_{family}" for family in _ADDRESS_TYPES)
     return [
         *(for_envoy if rules.unit.needs_envoy and not rules.unit.pod else []),
         f"{_FROM_PROXY} accept",

@@ -197,7 +197,7 @@ class Supervisor:
             if isinstance(message, link.Cut):
                 network.cut(message.ids)
             else:
-                network.redirect(Redirected(message.networks, message.ports))
+                network.redirect(Redirected(message.networks, message.ports, message.places))
         except (ConnectError, OSError, ValueError) as error:
             log.warning("rules not changed", service=network.unit.name, error=str(error))
 

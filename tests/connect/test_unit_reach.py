@@ -103,16 +103,21 @@ def test_a_call_to_a_new_container_waits_until_it_can_be_carried(known, peer, aw
 
 
 @pytest.mark.parametrize(
-    ("known", "is_redirected"),
+    ("known", "is_redirected", "places"),
     [
-        (snapshot(RUNNING), True),
-        (snapshot(GONE, "a replica"), True),
-        (snapshot(GONE), False),
-        (snapshot(Table(places=(replace(GONE.places[0], is_hidden=True),)), "a replica"), False),
+        (snapshot(RUNNING), True, ()),
+        (snapshot(GONE, "a replica"), False, ((HERE, 80),)),
+        (snapshot(GONE), False, ()),
+        (
+            snapshot(Table(places=(replace(GONE.places[0], is_hidden=True),)), "a replica"),
+            False,
+            (),
+        ),
     ],
 )
-def test_an_address_is_redirected_only_while_the_mesh_answers_for_it(known, is_redirected):
-    assert (HERE in redirected_for(known, add=(), omit=()).networks) == is_redirected
+def test_an_address_is_redirected_only_where_the_mesh_answers_for_it(known, is_redirected, places):
+    redirected = redirected_for(known, add=(), omit=())
+    assert (HERE in redirected.networks, redirected.places) == (is_redirected, places)
 
 
 def test_restrictions_and_destinations_bring_outside_calls_to_the_proxy():

@@ -20,6 +20,8 @@ def test_the_rules_need_no_fib(pod):
 def test_the_proxy_cannot_put_a_command_into_the_rules(text):
     with pytest.raises(ValueError, match=r"network|zone"):
         redirection(LASTING, Redirected((text,)))
+    with pytest.raises(ValueError, match=r"address|zone"):
+        redirection(LASTING, Redirected(places=((text, 80),)))
 
 
 def test_overlapping_destinations_become_one_interval():
