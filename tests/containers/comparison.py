@@ -18,6 +18,7 @@ from support.processes import REPOSITORY
 from containers import differences, probe
 from containers.differences import Observations
 from containers.engine import compose_command
+from containers.example import has_proxy
 from containers.labels import docker
 from containers.shell import Steps, run
 from containers.stack import PROJECT, UP_SECONDS, Stack
@@ -100,16 +101,10 @@ class Run(Story):
         return self.execute("lictor-1", "lictor", *words, stdin=stdin)
 
     def until_meshed(self) -> None:
-        """Wait until calls can no longer succeed without passing the sidecars."""
+        """Wait until calls can no longer succeed without passing the proxy."""
         names = docker("ps", "--filter=label=lictor.mesh", "--format={{.Names}}").split()
         for name in (each for each in names if each.startswith(PROJECT)):
-            log = partial(self.execute, HOST, "sh", "-c", f"docker logs {name}-lictor-sidecar 2>&1")
-            self.until(
-                f"the sidecar of {name}",
-                lambda it=log: "ports are closed" in it(),
-                seconds=START_SECONDS,
-                source=log,
-            )
+            self.until(f"the proxy of {name}", partial(has_proxy, name), seconds=START_SECONDS)
 
 
 def probe_settings(ports: Sequence[tuple[str, int, str]]) -> dict[str, Any]:

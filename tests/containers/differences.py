@@ -9,14 +9,15 @@ from enum import Enum, auto
 
 MANUAL = "docs/reference/docker.md"
 DIFFERENCES = "differences-from-a-stack-without-the-mesh"
-RESTART_SECONDS = 15
-"""The longest accepted interruption. Docker runs a plain ``healthcheck`` first after 30 s."""
+RESTART_SECONDS = 2.0
+"""By how much the mesh may prolong the interruption by a restart."""
 
 
 class Fact(Enum):
     """A circumstance of a call that can justify a difference."""
 
-    MESH_CALLER = auto()
+    WITHIN_MESH = auto()
+    """Both the caller and the callee are labelled."""
     UNLABELLED_CALLER = auto()
     """A container without labels calls a port that is not public."""
     CLOSED = auto()
@@ -26,8 +27,9 @@ class Fact(Enum):
     STOPPED_REPLICA = auto()
     """The call goes to the declared port of a stopped container, while another replica runs."""
     ENVOY_OR_IPV6 = auto()
-    """The call passes a callee's sidecar that runs Envoy, or it passes any sidecar over IPv6."""
+    """The call passes a callee's Envoy, or it passes any proxy over IPv6."""
     RESTART = auto()
+    """The observation is the length of an interruption, such as ``1.5 s``."""
 
 
 @dataclass(frozen=True)
@@ -55,16 +57,10 @@ class Accepted:
 
 ACCEPTED = (
     Accepted(
-        Fact.MESH_CALLER,
-        "refused|no answer",
+        Fact.WITHIN_MESH,
+        "refused",
         "reset|503",
-        "The caller's own sidecar accepts a connection before it knows that the call fails.",
-    ),
-    Accepted(
-        Fact.MESH_CALLER,
-        "no answer",
-        "refused|reset|503",
-        "The address of a container that is gone is refused, once the sync has seen that.",
+        "The proxy accepts a connection before it knows that the call fails.",
     ),
     Accepted(
         Fact.UNLABELLED_CALLER,
@@ -78,7 +74,7 @@ ACCEPTED = (
         Fact.DECLARED_ON_LOOPBACK,
         "refused",
         r"the (container|service) at its port",
-        "The sidecar reaches the declared port also if it listens only on loopback.",
+        "The proxy reaches the declared port also if it listens only on loopback.",
     ),
     Accepted(
         Fact.STOPPED_REPLICA,
@@ -91,12 +87,6 @@ ACCEPTED = (
         "the caller.*",
         "the fixed address",
         "Only the built-in proxy shows a caller's address, and only with IPv4.",
-    ),
-    Accepted(
-        Fact.RESTART,
-        r"\d+ s",
-        f"({'|'.join(map(str, range(RESTART_SECONDS + 1)))}) s",
-        "After a restart, calls fail until the container's new sidecar is ready.",
     ),
 )
 
@@ -111,6 +101,7 @@ def faults(without: Mapping[Question, str], labelled: Mapping[Question, str]) ->
         f"{question.text}: without labels {before!r}, with labels {after!r}"
         for question, before in without.items()
         if (after := labelled.get(question, before)) != before
+        and not (Fact.RESTART in question.facts and _delay(before, after) <= RESTART_SECONDS)
         and not any(
             row.fact in question.facts
             and re.fullmatch(row.without, before)
@@ -118,3 +109,7 @@ def faults(without: Mapping[Question, str], labelled: Mapping[Question, str]) ->
             for row in ACCEPTED
         )
     ]
+
+
+def _delay(without: str, labelled: str) -> float:
+    return float(labelled.removesuffix(" s")) - float(without.removesuffix(" s"))

@@ -15,8 +15,11 @@ from containers.labels import docker
 from containers.shell import CommandFailed, run, words_of
 from containers.stack import PROJECT
 from containers.story import HTTP, WEB, Story, expect, fetch, page
+from lictor.connect.units.children import PROXY_MODULE
+from lictor.connect.units.model import OUTBOUND_PORT
 
 DENY_SECONDS, RETURN_SECONDS = 2.0, 10.0
+AGENT, SYNC, PROXY = (f"{PROJECT}-lictor{suffix}-1" for suffix in ("", "-sync", "-proxy"))
 EXTRA = "lictor-compose-test-extra"
 """The label of the containers that are not in the file."""
 OWN_SUBNET = {"ipam": {"config": [{"subnet": "10.86.0.0/24", "ip_range": "10.86.0.128/25"}]}}
@@ -55,8 +58,8 @@ CHECK = """
 import socket, sys
 try:
     socket.create_connection((sys.argv[1], 6379), 5)
-except ConnectionRefusedError:
-    print("refused")
+except OSError:
+    print("failed")
 """
 """A load balancer's plain TCP check."""
 MISDIAL = """
@@ -91,9 +94,6 @@ class ExampleStory(Story):
             self.roll_out()
         finally:
             remove_extras()
-        with self.steps("down leaves no sidecar"):
-            self.stack.down(volumes=False)
-            self.until("no sidecar", lambda: not sidecars("--all"), seconds=RETURN_SECONDS)
 
     def deny(self) -> None:
         """Only the calls that intentions allow arrive."""
@@ -110,7 +110,7 @@ class ExampleStory(Story):
             expect("Permission denied" in leaf, "a denial")
 
     def resolve(self) -> None:
-        """The sidecar answers."""
+        """The proxy answers."""
         with self.steps("two calls from one source port"):
             self.stack.execute("api", "python3", "-c", SAME_PORT)
         with self.steps("containers resolve .consul"):
@@ -143,7 +143,7 @@ class ExampleStory(Story):
         remove_extras()
 
     def check_stopped(self) -> None:
-        """The caller's sidecar does not answer for a container that is gone, with either proxy."""
+        """Neither kind of proxy answers for a container that is gone."""
         lookup = "import socket; print(socket.gethostbyname('redis'))"
         address = self.stack.execute("api", "python3", "-c", lookup).strip()
         envoy = self.hold("--label=lictor.mesh=grpc", then="import time; time.sleep(300)")
@@ -155,14 +155,14 @@ class ExampleStory(Story):
             expect(not any(check() for check in checks), "a connection")
             self.stack.stop("redis")
             for check in checks:
-                self.until("a refusal", check, seconds=RETURN_SECONDS)
+                self.until("a failure", check, seconds=RETURN_SECONDS)
         self.stack.compose("start", "redis")
-        self.until("no refusal", lambda: not any(it() for it in checks), seconds=RETURN_SECONDS)
+        self.until("no failure", lambda: not any(it() for it in checks), seconds=RETURN_SECONDS)
         remove_extras()
         self.returns("redis is back", "ps")
 
     def start_impatient(self) -> None:
-        """Its first call waits for its sidecar, whichever proxy that is."""
+        """A container's first call waits for its proxy, whichever kind that is."""
         for protocol in ("tcp", "grpc"):
             with self.steps(f"a {protocol} container that exits if its first call fails"):
                 self.hold(f"--label=lictor.mesh={protocol}")
@@ -170,21 +170,22 @@ class ExampleStory(Story):
 
     def lose_lictor(self) -> None:
         """Ports stay closed, but for those of a container that starts meanwhile."""
-        before = sidecars()
         with self.steps("without the sync, traffic goes on, and the doctor says so"):
             self.stack.stop("lictor-sync")
             self.until("a finding", lambda: "docker-mesh-problem" in self.doctor())
             expect(bool(answerer()), "traffic")
         self.stack.stop("lictor")
-        docker("kill", f"{PROJECT}-redis-1-lictor-sidecar")
-        self.expect_closed("without the agent and the sidecar too, the ports stay closed")
-        with self.steps("the sync alone ends a connection that was made in the gap"):
+        docker("kill", PROXY)
+        self.expect_closed("without the agent and the proxy too, the ports stay closed")
+        docker("start", PROXY)
+        with self.steps("without the agent, a connection that was made in the gap is ended"):
             self.stack.restart("redis")
             intruder = self.hold()
             self.stack.restart("lictor-sync")
             expect(docker("wait", intruder).strip() == "1", "a reset")
+        before = proxy_processes()["main"]
         self.returns("the agent is back", "start", "lictor")
-        expect(len(before & sidecars()) == 2, "the other sidecars have stayed")
+        expect(proxy_processes()["main"] == before, "the proxy has stayed")
 
     def follow(self) -> None:
         """nginx keeps the address that the API had at its start."""
@@ -241,12 +242,11 @@ class ExampleStory(Story):
             self.until("traffic", self.is_meshed, seconds=RETURN_SECONDS, interval=0.1)
 
     def is_meshed(self) -> bool:
-        """Whether a call succeeds after the gap, in which it would succeed without any sidecar."""
+        """Whether a call succeeds after the gap, in which it would succeed without any proxy."""
         if not answerer():  # first, since the engine's commands take CPU time from the start
             return False
         names = words_of(docker("ps", "--filter=label=lictor.mesh", "--format={{.Names}}"))
-        logs = (docker("logs", f"{name}-lictor-sidecar") for name in names)
-        return all("listening" in each for each in logs) and bool(answerer())
+        return all(map(has_proxy, names)) and bool(answerer())
 
     def expect_closed(self, what: str) -> None:
         """Scan from a container without labels."""
@@ -299,8 +299,20 @@ def healthy(service: str) -> list[object]:
     return json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{service}?passing"))
 
 
-def sidecars(*flags: str) -> set[str]:
-    return set(docker("ps", "--quiet", f"--filter=name={PROJECT}.*-lictor-sidecar", *flags).split())
+def has_proxy(container: str) -> bool:
+    """Whether the proxy's listener for the container's own calls is in its network."""
+    listener = f":{OUTBOUND_PORT:04X} 00000000:0000 0A"
+    return listener in docker("exec", container, "cat", "/proc/net/tcp")
+
+
+def proxy_processes() -> dict[str, int]:
+    """The IDs of the proxy's ``parent``, its ``main`` process, and a ``worker`` or else 0."""
+    rows = [row.split(None, 2) for row in words_of(docker("top", PROXY, "-o", "pid,ppid,args"))[1:]]
+    parents = {int(pid): int(ppid) for pid, ppid, _ in rows}
+    proxies = {int(pid) for pid, _, command in rows if PROXY_MODULE in command}
+    (main,) = (pid for pid in proxies if parents[pid] not in proxies)
+    worker = max((pid for pid, parent in parents.items() if parent == main), default=0)
+    return {"parent": parents[main], "main": main, "worker": worker}
 
 
 def remove_extras() -> None:

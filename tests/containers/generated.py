@@ -82,7 +82,7 @@ class Route:
         is_carried = in_mesh and bool(self.callee.protocol) and self.port.protocol != "udp"
         port = self.port
         holds = {
-            Fact.MESH_CALLER: in_mesh,
+            Fact.WITHIN_MESH: in_mesh and bool(self.callee.protocol),
             Fact.UNLABELLED_CALLER: self.is_guarded and not in_mesh,
             Fact.CLOSED: self.is_guarded and port.is_closed,
             Fact.PRIVATE_UDP: self.is_guarded and port.protocol == "udp",
@@ -159,7 +159,7 @@ class Generated:
         allowed = [route for route in guarded if route.is_allowed]
         yield from _settle(run, allowed, lambda _: True)
         barred = [route for route in guarded if route.is_barred or not route.is_routable]
-        yield from _settle(run, [*barred, *self._to_sidecars(run)], lambda _: False, seconds=0)
+        yield from _settle(run, [*barred, *self._to_proxies(run)], lambda _: False, seconds=0)
         run.lictor("intention", "create", "-deny", "*", "*")
         yield from (f"with a deny, {it}" for it in _settle(run, allowed, lambda _: False))
         permitted = {it.callee for it in allowed if it.port.is_declared}
@@ -190,7 +190,7 @@ class Generated:
         for callee in services:
             yield from (Route(None, callee, port) for port in callee.ports if port.host_port)
 
-    def _to_sidecars(self, run: Run) -> Iterator[Route]:
+    def _to_proxies(self, run: Run) -> Iterator[Route]:
         """Routes to each TCP port that listens in a labelled container, and is not the probe's."""
         for callee in (service for service in self.layout.services if service.protocol):
             container = callee.containers[0]
@@ -227,7 +227,7 @@ def _ask(run: Run, routes: Sequence[Route]) -> Results:
 
 def _watch(run: Run, routes: Sequence[Route]) -> Observations:
     return {
-        Question(f"interruption by a restart: {route}", route.facts(Fact.RESTART)): f"{took:.0f} s"
+        Question(f"interruption by a restart: {route}", route.facts(Fact.RESTART)): f"{took:.1f} s"
         for route, (took,) in _by_caller(run, routes, "watch").items()
     }
 

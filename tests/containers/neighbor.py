@@ -11,7 +11,7 @@ from containers.story import expect
 
 ADDRESSES = [f"10.86.0.{number}" for number in range(10, 20)]
 """The example's Redis has the first."""
-REDIS, AGENT, SYNC = (f"{PROJECT}-{name}-1" for name in ("redis", "lictor", "lictor-sync"))
+REDIS = f"{PROJECT}-redis-1"
 CLOSE_SECONDS = REPORT_SECONDS = 15.0
 MISSES = 6
 """Failed calls in a row that show a closed port. Together they outlast a repeated ARP request."""

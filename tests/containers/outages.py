@@ -7,11 +7,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from containers.example import EXTRA
+from containers.example import AGENT, PROXY, SYNC
 from containers.labels import docker
-from containers.neighbor import AGENT, REDIS, REPORT_SECONDS, SYNC, NeighborStory
-from containers.shell import works
-from containers.stack import ASK_SECONDS, PROJECT
+from containers.neighbor import REPORT_SECONDS, NeighborStory
+from containers.stack import PROJECT
 
 TOKEN_FILE = "/run/lictor/sync.token"
 SPARE = f"{PROJECT}/spare"
@@ -29,14 +28,15 @@ class OutagesStory(NeighborStory):
         for name, without in {
             "agent": self.without_agent,
             "token": self.without_token,
-            "sidecar": self.without_sidecar,
+            "proxy": self.without_proxy,
             "sync": self.without_sync,
             "image": self.without_image,
         }.items():
             with self.steps(f"no {name}: the neighbor gets in only through a reported gap"):
                 self.until("no finding", lambda: "docker-mesh" not in self.doctor())
                 with without() as cause:
-                    docker("rm", "--force", f"{REDIS}-lictor-sidecar")
+                    if name != "proxy":  # it must also start without the thing
+                        docker("restart", PROXY)
                     new = self.start_redis(f"no-{name}")
                     if cause:
                         self.expect_reported_gap(new, cause)
@@ -81,12 +81,11 @@ class OutagesStory(NeighborStory):
         docker("restart", AGENT)
 
     @contextmanager
-    def without_sidecar(self) -> Iterator[str]:
-        """Another container has the name of the new one's sidecar."""
-        name = f"{PROJECT}-no-sidecar"
-        docker("create", f"--name={name}-lictor-sidecar", f"--label={EXTRA}", self.image(), "true")
-        yield name
-        docker("rm", f"{name}-lictor-sidecar")
+    def without_proxy(self) -> Iterator[str]:
+        """Kill the proxy with its parent."""
+        docker("kill", PROXY)
+        yield "lictor-proxy"
+        docker("start", PROXY)
 
     @contextmanager
     def without_sync(self) -> Iterator[str]:
@@ -96,15 +95,14 @@ class OutagesStory(NeighborStory):
         docker("start", SYNC)
 
     @contextmanager
-    def without_image(self) -> Iterator[str | None]:
+    def without_image(self) -> Iterator[None]:
         """A build takes the image's ID, unless the engine keeps that, and then its name goes."""
-        id_, name = docker("inspect", "--format={{.Image}} {{.Config.Image}}", SYNC).split()
+        name = docker("inspect", "--format={{.Config.Image}}", SYNC).strip()
         self.stack.build_again()
         docker("tag", name, SPARE)
         docker("rmi", name)
         try:
-            is_kept = works("docker", "image", "inspect", id_, seconds=ASK_SECONDS)
-            yield None if is_kept else "image"
+            yield
         finally:
             docker("tag", SPARE, name)
             docker("rmi", SPARE)

@@ -7,9 +7,9 @@ import tempfile
 from pathlib import Path
 
 from containers import engine, image
-from containers.example import DENY_SECONDS, answerer
+from containers.example import DENY_SECONDS, SYNC, answerer
 from containers.labels import docker
-from containers.neighbor import REDIS, SYNC, NeighborStory
+from containers.neighbor import REDIS, NeighborStory
 from containers.shell import run, works
 from containers.stack import ASK_SECONDS, BUILD_SECONDS, PROJECT
 from containers.story import expect
@@ -55,7 +55,7 @@ class RebuildsStory(NeighborStory):
             for name, (_, second, _) in cases.items():
                 image.build(f"{PROJECT}/{name}", f"{base}\nENV {name}=2\n{second}", "-")
             docker("restart", SYNC)
-            # the new sync has seen all containers once it has given the last one a sidecar
+            # the new sync has seen all containers once the last one is registered
             late = self.start_redis("late", "--label=lictor.service=late")
             self.until("late", lambda: "late" in self.services())
             for container in containers:

@@ -17,7 +17,7 @@ import pytest
 from support.processes import REPOSITORY
 
 from containers import engine
-from containers.example import DENY_SECONDS, OWN_SUBNET, SCAN, ExampleStory, answerer, sidecars
+from containers.example import DENY_SECONDS, OWN_SUBNET, SCAN, ExampleStory, answerer
 from containers.labels import docker
 from containers.neighbor import REPORT_SECONDS
 from containers.shell import CommandFailed
@@ -37,8 +37,7 @@ for _ in range(1000):
     link.sendall(b"hi")
 """
 ASK = """
-import socket, sys, time
-time.sleep(3)  # a labelled caller gets its sidecar meanwhile
+import socket, sys
 for target in sys.argv[1:]:
     try:
         link = socket.create_connection(tuple(target.split(":")), 10)
@@ -81,7 +80,6 @@ class SetupsStory(ExampleStory):
             with self.stack.edited(lambda it: re.sub(r"(?m)^ *(include|labels):.*$", "", it)):
                 self.stack.up("--remove-orphans")
             self.until("traffic", answerer)
-            self.until("no sidecar", lambda: not sidecars("--all"))
             expect(self.stack.services() == {"nginx", "api", "redis"}, "only the applications")
 
     def use_external_network(self) -> None:
@@ -128,7 +126,6 @@ class SetupsStory(ExampleStory):
         with socket.create_server(("127.0.0.1", HTTP)), pytest.raises(CommandFailed):
             self.stack.up()
         self.stack.up("--no-deps", "nginx", "api", "redis")
-        self.until("three sidecars", lambda: len(sidecars()) == 3)
         targets = ["api:8000", "redis:6379"]
         with self.steps("without the agent, the ports are closed"):
             self.until("closed ports", lambda: not self.run("--rm", code=SCAN, words=targets))
@@ -197,7 +194,7 @@ class RemappedStory(SetupsStory):
                 self.stack.compose("down", "--volumes", "--timeout=0")
 
     def expect_closed(self, what: str) -> None:
-        """The kernel may let a neighbor connect to a sidecar, so this asks for an answer."""
+        """The kernel may let a neighbor connect to the proxy, so this asks for an answer."""
         with self.steps(f"{what}, and the mesh reaches every port"):
             labels = "--label=lictor.mesh=tcp", "--label=lictor.service=greeter"
             flags = "--detach", "--network-alias=greeter", "--publish=127.0.0.1:9000:9000"

@@ -15,17 +15,17 @@ ANSWER = "the container at its port"
 @pytest.mark.parametrize(
     ("fact", "without", "labelled", "is_fault"),
     [
-        (Fact.MESH_CALLER, "refused", "reset", False),
-        (Fact.MESH_CALLER, "refused", "no answer", True),
-        (Fact.MESH_CALLER, "refused", ANSWER, True),
-        (Fact.MESH_CALLER, ANSWER, "reset", True),
-        (Fact.MESH_CALLER, ANSWER, f"another replica at its port or {ANSWER}", True),
-        (Fact.MESH_CALLER, "the caller", "the fixed address", True),
-        (Fact.MESH_CALLER, "no answer", "refused or reset", False),
+        (Fact.WITHIN_MESH, "refused", "reset", False),
+        (Fact.WITHIN_MESH, "refused", "no answer", True),
+        (Fact.WITHIN_MESH, "refused", ANSWER, True),
+        (Fact.WITHIN_MESH, ANSWER, "reset", True),
+        (Fact.WITHIN_MESH, ANSWER, f"another replica at its port or {ANSWER}", True),
+        (Fact.WITHIN_MESH, "the caller", "the fixed address", True),
+        (Fact.WITHIN_MESH, "no answer", "refused or reset", True),
         (Fact.ENVOY_OR_IPV6, "the caller", "the fixed address", False),
         (Fact.ENVOY_OR_IPV6, "the caller", "127.0.0.1", True),
-        (Fact.RESTART, "1 s", "15 s", False),
-        (Fact.RESTART, "1 s", "31 s", True),
+        (Fact.RESTART, "1 s", "3.0 s", False),
+        (Fact.RESTART, "1 s", "3.1 s", True),
     ],
 )
 def test_a_difference_is_a_fault_unless_a_row_accepts_it(fact, without, labelled, is_fault):

@@ -23,7 +23,7 @@ CALL = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1], ti
 
 
 class TwoHostsStory(ExampleStory):
-    """The sync runs on the host, as its unit does, with the guide's policy."""
+    """The sync and the proxy run on the host, as their units do, with the guide's policy."""
 
     def play(self) -> None:
         """Calls in both directions, also after the token was replaced."""
@@ -43,7 +43,9 @@ class TwoHostsStory(ExampleStory):
             with self.steps("the sync's token is replaced, and the old one deleted"):
                 old = self.accessor
                 self.accessor = self.create_token("sync.token", "-policy-name=sync")
-                self.until("a copy", lambda: not self.shell("cmp sync.token sync/*/sidecars/token"))
+                self.until(
+                    "a copy", lambda: not self.shell("cmp sync.token sync/private/proxy/token")
+                )
                 self.operator(f"lictor acl token delete -accessor-id={old}")
             docker("restart", "--time=0", "shop")
             self.call()
@@ -57,7 +59,8 @@ class TwoHostsStory(ExampleStory):
             self.until("shop", lambda: self.other(run, *back, seconds=30) == "200\n")
 
     def start_hosts(self) -> None:
-        """The agents, the sync and the service ``billing``."""
+        """The agents, the sync, the proxy and the service ``billing``."""
+        Path(self.folder).chmod(0o711)  # the proxy's user must reach the agent's socket
         other = self.other = self.held.enter_context(closing(Namespace()))
         self.shell(f"ip link add other up type veth peer eth0 netns {other.path}")
         self.shell(f"ip address add {HERE}/24 dev other && mkdir sockets")
@@ -72,6 +75,7 @@ class TwoHostsStory(ExampleStory):
         self.accessor = self.create_token("sync.token", "-policy-name=sync")
         self.create_token("billing.token", "-service-identity=billing")
         agent = "-http-addr=unix://$PWD/sockets/socket.http -token-file=sync.token"
+        self.start("lictor sync proxy -data-dir=sync")
         self.start(f"lictor sync docker -mesh -data-dir=sync {agent}")
         flags = "-name=billing -port=8000 -close-port -upstream=shop:9000 -token-file=billing.token"
         other(self.start, f"lictor run {flags} -- {SERVE}")
