@@ -5,7 +5,7 @@ import pytest
 
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.units.model import PodSettings, Unit
-from lictor.run.container.instance import neighbors_of
+from lictor.connect.units.reach import neighbors_of
 from lictor.sync.objects import EndpointSlice, Pod, Service
 from lictor.sync.pods.table import LINGER, LingeringFrontends, Plan
 
