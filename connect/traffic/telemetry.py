@@ -142,8 +142,9 @@ class UnreachedInstance(Record, frozen=True, kw_only=True):
     error: str
     """Why the last attempt failed."""
     proxy_id: str = ""
-    """If the address is that of a container on the same node: the ID of its sidecar. A sidecar
-    gives its own ID for a port at which its application accepts no connection.
+    """If the address is that of a container on the same node: the ID of that container's proxy
+    registration. A proxy gives its own ID for a port at which its application accepts no
+    connection.
     """
 
 
