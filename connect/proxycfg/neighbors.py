@@ -7,7 +7,7 @@ of two hosts have the same addresses.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field, json
 from msgspec.structs import replace
@@ -30,16 +30,26 @@ NEIGHBORS: Final = "lictor_neighbors_json"
 INBOUND_PORT: Final = "lictor_inbound_port"
 IS_POD: Final = "lictor_pod"
 OWN_ADDRESSES: Final = "lictor_container_addresses"
-"""The keys in the ``Config`` of a container's sidecar. The built-in proxy gets its neighbors
-directly, which spares the catalog those writes."""
+"""The keys in the ``Config`` of a container's or a pod's proxy registration. The built-in proxy
+gets its neighbors directly, which spares the catalog those writes."""
+
+
+class Backend(NamedTuple):
+    """A ready pod behind a Kubernetes Service, with the address and port that take mutual TLS.
+
+    Sidecars of other releases read it as an array of exactly three, so it cannot get a new field.
+    """
+
+    proxy_id: str
+    host: str
+    port: int
 
 
 class ProxyFrontend(Struct, frozen=True):
     """A port of a Kubernetes Service, as one proxy reaches it. Kubernetes chooses its pods."""
 
     addresses: tuple[Address, ...]
-    backends: tuple[tuple[str, str, int], ...]
-    """The proxy ID, the host and the port of each pod."""
+    backends: tuple[Backend, ...]
     is_declared: bool
 
 
@@ -66,7 +76,9 @@ class Neighbors(Struct, frozen=True):
         except ValueError as error:
             raise AgentFailure(f"{NEIGHBORS} is invalid: {error}") from error
 
-    def applied(self, upstream: Upstream, own: ServiceIdentity, own_id: str) -> Iterator[Upstream]:
+    def applied(
+        self, upstream: Upstream, caller: ServiceIdentity, caller_id: str
+    ) -> Iterator[Upstream]:
         """``upstream`` with these addresses, and its parts. The other arguments name the caller."""
         if not self.services:
             yield upstream
@@ -74,7 +86,7 @@ class Neighbors(Struct, frozen=True):
         clusters = {name: self._near(each) for name, each in upstream.clusters.items()}
         upstream = replace(upstream, clusters=clusters)
         containers = self.containers.get(upstream.name, ()) if clusters else ()
-        identity = ServiceIdentity(own.trust_domain, own.datacenter, upstream.name).uri
+        identity = ServiceIdentity(caller.trust_domain, caller.datacenter, upstream.name).uri
         parts = [
             _part_for(each, host, upstream, is_alone=len(containers) == 1)
             for each in containers
@@ -92,7 +104,7 @@ class Neighbors(Struct, frozen=True):
         yield from parts
         for frontend in self.frontends.get(upstream.name, ()) if clusters else ():
             yield _part_behind(frontend, upstream, identity)
-        others = [each for each in containers if each.proxy_id != own_id]
+        others = [each for each in containers if each.proxy_id != caller_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
 
@@ -149,7 +161,7 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
         Endpoint(host=each.hosts[0], port=port, identity=identity, service_id=each.proxy_id)
         for each in [each for each in serving if each.proxy_id in healthy] or serving
     )
-    addresses = tuple(Address(host=it, port=port) for it in whole.virtual_addresses)
+    addresses = tuple(Address(host=host, port=port) for host in whole.virtual_addresses)
     part = replace(_as_part(whole, f"port-{port}"), neighbor_addresses=addresses)
     return _as_tcp(part, endpoints, identity)
 
@@ -167,7 +179,9 @@ def _part_behind(frontend: ProxyFrontend, whole: Upstream, identity: str) -> Ups
         return _as_tcp(part, endpoints, identity)
     if is_routed(whole):
         return part
-    clusters = {name: replace(it, endpoints=endpoints) for name, it in whole.clusters.items()}
+    clusters = {
+        name: replace(cluster, endpoints=endpoints) for name, cluster in whole.clusters.items()
+    }
     return replace(part, clusters=clusters, ejection=Ejection(max_failures=0))
 
 

@@ -26,24 +26,24 @@ def resembles_mesh(key: str) -> bool:
     return bool(get_close_matches(key.lower(), [MESH], cutoff=0.85))
 
 
-def public_ports(published: tuple[Port, ...], own: Mapping[str, str]) -> tuple[Port, ...]:
+def public_ports(published: tuple[Port, ...], lictor_labels: Mapping[str, str]) -> tuple[Port, ...]:
     """The ports that stay open."""
-    text = own.get(PUBLIC, "false").strip().lower()
+    text = lictor_labels.get(PUBLIC, "false").strip().lower()
     if text in {"true", "false"}:
         return published if text == "true" else ()
     return tuple(sorted({labels.parse_port(each.strip()) for each in text.split(",")}))
 
 
-def _closed_ports(own: Mapping[str, str], public: Collection[Port]) -> tuple[int, ...]:
-    words = own[CLOSED].split(",") if CLOSED in own else ()
+def _closed_ports(lictor_labels: Mapping[str, str], public: Collection[Port]) -> tuple[int, ...]:
+    words = lictor_labels[CLOSED].split(",") if CLOSED in lictor_labels else ()
     ports = {labels.parse_port(each.strip()) for each in words}
     if both := ports.intersection(public):
         raise Unusable(f"port {min(both).number} is in both {CLOSED} and {PUBLIC}")
-    return tuple(sorted(it.number for it in ports if it.protocol == "tcp"))
+    return tuple(sorted(port.number for port in ports if port.protocol == "tcp"))
 
 
 def requested(
-    own: Mapping[str, str],
+    lictor_labels: Mapping[str, str],
     exposed: list[Port],
     public: tuple[Port, ...],
     *,
@@ -51,23 +51,23 @@ def requested(
     is_job: bool = False,
     scope: str | None = None,
 ) -> Unit:
-    """The unit that ``own``, the labels of a container or the annotations of a pod, ask for.
+    """The unit that a container's labels or a pod's annotations, ``lictor_labels``, ask for.
 
     A bare name in a label means a service of the Compose project ``scope``, unless that is empty.
     It is ``None`` for a pod, which cannot have ``lictor.allow``.
     """
-    if (protocol := own[MESH].lower()) not in PROTOCOLS:
+    if (protocol := lictor_labels[MESH].lower()) not in PROTOCOLS:
         raise Unusable(f"{MESH} must be one of {', '.join(sorted(PROTOCOLS))}")
-    labels.boolean(own, BALANCE)
-    closed = _closed_ports(own, public)
+    labels.boolean(lictor_labels, BALANCE)
+    closed = _closed_ports(lictor_labels, public)
     for_mesh = {MESH, PUBLIC, CLOSED, BALANCE, "lictor.ignore"}
-    rest = {key: it for key, it in own.items() if key not in for_mesh}
+    rest = {key: value for key, value in lictor_labels.items() if key not in for_mesh}
     allow_text = None if scope is None else rest.pop(ALLOW, None)
     if has_no_port := rest.get("lictor.port") == "none":
         del rest["lictor.port"]
     is_undeclared = len(exposed) != 1 and "lictor.port" not in rest
     if is_undeclared:
-        exposed = [it for it in exposed if it not in public and it.number not in closed]
+        exposed = [port for port in exposed if port not in public and port.number not in closed]
     if "lictor.service" in rest:
         rest["lictor.service"] = labels.qualified(rest["lictor.service"], scope or "")
     first = [Port(0)] if has_no_port or not exposed else exposed[:1]
@@ -86,6 +86,7 @@ def requested(
         raise Unusable("in the mesh a check has no TLS and no timeout: use a HEALTHCHECK")
     if check and (is_undeclared or not request.port.number):
         raise Unusable("its check needs a port: set the label lictor.port")
+    check_text = lictor_labels.get("lictor.check", "")
     return Unit(
         container="",
         public=public,
@@ -97,7 +98,7 @@ def requested(
         closed=closed,
         tags=request.tags,
         meta=request.meta | _public_meta(public, published),
-        check=own["lictor.check"] if "HTTP" in check else own.get("lictor.check", "").lower(),
+        check=check_text if "HTTP" in check else check_text.lower(),
         check_interval=durations.parse(check.get("Interval", "5s")),
         allow=None if allow_text is None else labels.allowed_callers(allow_text, scope or ""),
     )
@@ -105,20 +106,21 @@ def requested(
 
 def _public_meta(public: Collection[Port], published: Collection[Port]) -> dict[str, str]:
     """The public TCP ports, by which the doctor finds one that undoes a deny."""
-    numbers = [it.number for it in public if it.protocol == "tcp"][:MAX_OTHER_PORTS]
-    wide = [it for it in numbers if Port(it) in published]
+    numbers = [port.number for port in public if port.protocol == "tcp"][:MAX_OTHER_PORTS]
+    wide = [number for number in numbers if Port(number) in published]
     lists = {PUBLIC_PORTS: numbers, PUBLISHED_PORTS: wide}
     return {key: ",".join(map(str, ports)) for key, ports in lists.items() if ports}
 
 
-def member(own: Unit, exposed: Iterable[int], addresses: tuple[tuple[str, str], ...]) -> Member:
-    """A container or pod with the settings ``own``, as its callers see it."""
-    port = 0 if own.is_undeclared else own.port
-    public = tuple(number for number, protocol in own.public if protocol == "tcp")
-    others = [it for it in exposed if not (own.is_job or it in {port, *public, *own.closed})]
+def member(unit: Unit, exposed: Iterable[int], addresses: tuple[tuple[str, str], ...]) -> Member:
+    """A container or pod with the settings ``unit``, as its callers see it."""
+    port = 0 if unit.is_undeclared else unit.port
+    public = tuple(number for number, protocol in unit.public if protocol == "tcp")
+    excluded = {port, *public, *unit.closed}
+    others = [] if unit.is_job else [number for number in exposed if number not in excluded]
     return Member(
-        service=own.name,
-        proxy_id=own.proxy_id,
+        service=unit.name,
+        proxy_id=unit.proxy_id,
         addresses=addresses,
         port=port,
         other_ports=tuple(others[:MAX_OTHER_PORTS]),

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from lictor.connect.proxycfg.neighbors import Backend
 from lictor.connect.records import CONTAINER_NAME
 
 AGENT_FOLDER: Final = "/run/agent"
@@ -82,7 +83,7 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
     address: str = ""
     """The container's own address."""
     advertised: tuple[str, int] = ("", 0)
-    """Where the catalog lists the sidecar. An empty host stands for the agent's."""
+    """Where the catalog lists the unit's proxy. An empty host stands for the agent's."""
     agent_socket: str = ""
     pod: PodSettings | None = None
     allow: str | None = None
@@ -105,7 +106,8 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def has_only_moved(self, later: Unit) -> bool:
         """Whether ``later`` has joined or left networks, and can keep its registration."""
-        advertised = self.advertised if later.advertised[0] == later.address else later.advertised
+        later_host, _ = later.advertised
+        advertised = self.advertised if later_host == later.address else later.advertised
         in_place = replace(
             later,
             gateways=self.gateways,
@@ -128,7 +130,7 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def proxy_id(self) -> str:
-        """The ID of the sidecar's registration."""
+        """The ID of the unit's proxy registration."""
         return f"{self.name}-{self.suffix}-sidecar-proxy"
 
 
@@ -141,7 +143,7 @@ class Place(Struct, frozen=True, order=True):
     """The container's declared port; 0 if it has none."""
     service: str
     proxy_id: str
-    """The ID of the container's sidecar; empty once the container is gone."""
+    """The ID of the container's proxy registration; empty once the container is gone."""
     is_hidden: bool = False
     """Whether a container outside the mesh has the address for now."""
 
@@ -161,29 +163,20 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: tuple[int, ...] = ()
 
 
-class Backend(NamedTuple):
-    """A ready pod behind a Kubernetes Service, with the address and port that take mutual TLS."""
-
-    proxy_id: str
-    host: str
-    port: int
-
-
 class Frontend(Struct, frozen=True):
     """A port of a Kubernetes Service, whose pods are members of ``service``."""
 
     service: str
     hosts: tuple[str, ...]
     port: int
-    backends: tuple[tuple[str, str, int], ...]
-    """Each is a :class:`Backend`."""
+    backends: tuple[Backend, ...]
     is_declared: bool
     """Whether the frontend leads to the declared port, and to all pods of ``service``."""
     is_sticky: bool
 
 
 class Table(Struct, frozen=True):
-    """What changes while the sidecars run."""
+    """What changes while the proxies run."""
 
     places: tuple[Place, ...] = ()
     failures: dict[str, str] = field(default_factory=dict)

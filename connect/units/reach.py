@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxy.policy.transparent import VIRTUAL_NETWORK
-from lictor.connect.proxycfg.neighbors import Neighbors, ProxyFrontend
+from lictor.connect.proxycfg.neighbors import Backend, Neighbors, ProxyFrontend
 from lictor.connect.proxycfg.snapshot import (
     PATIENT_TIMEOUT,
     Address,
@@ -19,7 +19,7 @@ from lictor.connect.proxycfg.snapshot import (
     Upstream,
 )
 
-from .model import PROXY_PORTS, SIDECAR_PORT, Backend, Frontend, Table, Unit
+from .model import PROXY_PORTS, SIDECAR_PORT, Frontend, Table, Unit
 from .rules import Redirected
 
 SETTLE_TIME: Final = 2.0
@@ -72,9 +72,8 @@ def _for_proxy(frontend: Frontend, own_proxy_id: str) -> ProxyFrontend:
 
     Within its own pod, a sidecar can call only its public listener.
     """
-    listed = [Backend(*backend) for backend in frontend.backends]
-    backends = [backend for backend in listed if backend.proxy_id != own_proxy_id]
-    own_pod = [backend for backend in listed if backend.proxy_id == own_proxy_id]
+    backends = [backend for backend in frontend.backends if backend.proxy_id != own_proxy_id]
+    own_pod = [backend for backend in frontend.backends if backend.proxy_id == own_proxy_id]
     if frontend.is_declared:
         backends += [backend._replace(port=SIDECAR_PORT) for backend in own_pod]
     elif own_pod and not backends:  # the node sends the call back through the pod's interface

@@ -8,7 +8,13 @@ from support.mesh.watching import Following, agent_of_web, instance, registratio
 from lictor.connect.proxy.http.interfaces import NO_TIMEOUT
 from lictor.connect.proxy.http.routing import RouteTable
 from lictor.connect.proxy.policy.transparent import Destination, Destinations
-from lictor.connect.proxycfg.neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors, ProxyFrontend
+from lictor.connect.proxycfg.neighbors import (
+    NEIGHBORS,
+    OWN_ADDRESSES,
+    Backend,
+    Neighbors,
+    ProxyFrontend,
+)
 from lictor.connect.proxycfg.snapshot import Address, Neighbor
 
 ONE, TWO, VIRTUAL = "10.0.0.1", "10.0.0.2", "240.0.0.9"
@@ -86,7 +92,7 @@ def test_health_chooses_among_containers_and_never_cuts_off_all(statuses, at_add
 )
 def test_kubernetes_chooses_a_services_pods_unless_routes_apply(is_declared, failover, expected):
     front = ProxyFrontend(
-        (Address(host="10.96.0.1", port=8000),), (("db-2", TWO, 80),), is_declared
+        (Address(host="10.96.0.1", port=8000),), (Backend("db-2", TWO, 80),), is_declared
     )
     snapshot = snapshot_of(
         ["passing", "critical"], chain("db", failover=failover), (front,), port=0

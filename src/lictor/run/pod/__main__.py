@@ -22,7 +22,7 @@ def main() -> None:
     The first argument is ``rules`` or ``sidecar``, and the second is the settings as JSON.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
-    addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda it: ":" in it))
+    addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda address: ":" in address))
     injected = msgspec.json.decode(sys.argv[2], type=Unit)
     settings = replace(
         injected,

@@ -59,7 +59,9 @@ class BuiltinProxy(Proxy):
     def __init__(
         self, agent: AgentLink, runtime: Runtime, proxy_id: str, listeners: list[socket.socket]
     ) -> None:
-        self._listeners = {str(address_of(it.getsockname())): it for it in listeners}
+        self._listeners = {
+            str(address_of(listener.getsockname())): listener for listener in listeners
+        }
         self._workers = Workers(1, grace=DRAIN_TIMEOUT)
         self._lender = WorkerSockets(1, self._lend)
         plan = Plan(
@@ -91,6 +93,10 @@ class BuiltinProxy(Proxy):
         while clock.now() < until and calls_unready_neighbor(feed.snapshot.upstreams):
             await clock.sleep(POLL_INTERVAL)
         version = feed.snapshot.version
-        while not any(version <= it.version for it in self.supervisor.configured.values()):
+        while not any(version <= worker.version for worker in self.supervisor.configured.values()):
             await clock.sleep(POLL_INTERVAL)
-        return [it.dup() for address, it in self._listeners.items() if address == request.address]
+        return [
+            listener.dup()
+            for address, listener in self._listeners.items()
+            if address == request.address
+        ]

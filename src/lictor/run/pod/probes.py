@@ -28,7 +28,7 @@ class Probes:
 
     def __init__(self, runtime: Runtime, host: str, probes: Sequence[Probe]) -> None:
         self._runtime, self._host = runtime, host
-        self._probes = {f"/probes/{number}": it for number, it in enumerate(probes)}
+        self._probes = {f"/probes/{number}": pod_probe for number, pod_probe in enumerate(probes)}
         self._running: dict[str, asyncio.Future[bool]] = {}
         self.is_ready: Callable[[], bool] = bool
 
@@ -47,13 +47,13 @@ class Probes:
             return MISSING
         return HTTPStatus.OK if passes else HTTPStatus.SERVICE_UNAVAILABLE, TEXT, b""
 
-    async def _passes(self, own: Probe) -> bool:
+    async def _passes(self, pod_probe: Probe) -> bool:
         # the kubelet accepts any certificate
-        tls = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=False) if own.has_tls else None
-        at = Address(host=self._host, port=own.port)
-        headers = {"User-Agent": "kube-probe/lictor", "Accept": "*/*"} | own.headers
+        tls = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=False) if pod_probe.has_tls else None
+        at = Address(host=self._host, port=pod_probe.port)
+        headers = {"User-Agent": "kube-probe/lictor", "Accept": "*/*"} | pod_probe.headers
         result = await probe(
-            self._runtime, at, own.check, timeout=own.timeout, headers=headers, tls=tls
+            self._runtime, at, pod_probe.check, timeout=pod_probe.timeout, headers=headers, tls=tls
         )
         if result.status != "passing":
             log.info("a probe failed", output=result.output)

@@ -20,7 +20,11 @@ class Addresses:
         self._network = options.network
         self._uses_project_network = options.project_names and not options.host_address
         self._host = options.host_address or agent_address
-        self._by_mode = {f"container:{key}": it for it in containers for key in (it.name, it.id)}
+        self._by_mode = {
+            f"container:{key}": container
+            for container in containers
+            for key in (container.name, container.id)
+        }
         self._is_host_unknown = not options.host_address and any(
             agent_address in {network.ipv4, network.ipv6}
             for each in containers
@@ -72,7 +76,11 @@ class Addresses:
 
     def _published(self, container: Container, port: Port) -> tuple[str, int]:
         subject, host = f"port {port.number}/{port.protocol}", ip_address(self._host)
-        bindings = [it for it in container.ports or () if it.port == port and it.public_port]
+        bindings = [
+            binding
+            for binding in container.ports or ()
+            if binding.port == port and binding.public_port
+        ]
         if not bindings:
             raise Unusable(
                 f"the container's own {subject} is not published: name the port inside the"

@@ -113,8 +113,8 @@ class Container(_Object, frozen=True):
     def interfaces(self) -> list[str]:
         """The container's addresses, each with the length of its prefix."""
         networks = [network for _, network in sorted(self.networks.items())]
-        found = [(it.ipv4, it.ipv4_prefix or 16) for it in networks]
-        found += [(it.ipv6, it.ipv6_prefix or 64) for it in networks]
+        found = [(network.ipv4, network.ipv4_prefix or 16) for network in networks]
+        found += [(network.ipv6, network.ipv6_prefix or 64) for network in networks]
         return [f"{address}/{length}" for address, length in found if address]
 
     @property
@@ -130,7 +130,7 @@ class Container(_Object, frozen=True):
     @property
     def endpoints(self) -> list[str]:
         """The IDs of its links to the networks. Each start of the container makes new ones."""
-        return sorted(it.endpoint_id for it in self.networks.values())
+        return sorted(network.endpoint_id for network in self.networks.values())
 
     @property
     def own_labels(self) -> dict[str, str]:

@@ -61,15 +61,23 @@ def published_ports(container: Container) -> tuple[Port, ...]:
 
 def _loopback_ports(container: Container) -> tuple[int, ...]:
     """The TCP ports that only the host itself can call. The source of UDP is easily forged."""
-    published = [it for it in container.ports or () if it.public_port and it.type == "tcp"]
-    wide = {it.private_port for it in published if not (it.ip and ip_address(it.ip).is_loopback)}
-    return tuple(sorted({it.private_port for it in published} - wide - {SIDECAR_PORT}))
+    published = [
+        binding
+        for binding in container.ports or ()
+        if binding.public_port and binding.type == "tcp"
+    ]
+    wide = {
+        binding.private_port
+        for binding in published
+        if not (binding.ip and ip_address(binding.ip).is_loopback)
+    }
+    return tuple(sorted({binding.private_port for binding in published} - wide - {SIDECAR_PORT}))
 
 
 def _exposed_ports(config: Config) -> list[Port]:
     """The exposed TCP ports. The engine's list omits them in an internal network."""
     ports = {*map(labels.parse_port, config.exposed_ports or ())} - {Port(SIDECAR_PORT)}
-    return sorted(it for it in ports if it.protocol == "tcp")
+    return sorted(port for port in ports if port.protocol == "tcp")
 
 
 def unit_of(
@@ -78,7 +86,8 @@ def unit_of(
     """The unit of ``container``. ``chosen`` is from :func:`chosen_labels`."""
     public, for_host = public_ports(published_ports(container), chosen), _loopback_ports(container)
     wide = {*published_ports(container)} - {*map(Port, for_host)}
-    is_job, address = container.compose("oneoff") == "True", container.addresses[0][1]
+    is_job = container.compose("oneoff") == "True"
+    _, address = container.addresses[0]
     exposed = _exposed_ports(config)
     asked = requested(chosen, exposed, public, published=wide, is_job=is_job, scope=scope)
     return replace(
@@ -95,13 +104,17 @@ def unit_of(
 
 def member_of(container: Container, config: Config, unit: Unit) -> Member:
     """What the callers of a container with ``unit`` must know."""
-    exposed = (it.number for it in _exposed_ports(config))
+    exposed = (port.number for port in _exposed_ports(config))
     found = member(unit, exposed, tuple(container.addresses))
     return replace(found, is_balanced=labels.boolean(container.own_labels, BALANCE))
 
 
 def _published_proxy(container: Container, host_address: str) -> tuple[str, int] | None:
-    found = [it for it in container.ports or () if it.port == Port(SIDECAR_PORT) and it.public_port]
+    found = [
+        binding
+        for binding in container.ports or ()
+        if binding.port == Port(SIDECAR_PORT) and binding.public_port
+    ]
     if not found:
         return None
     first = min(found, key=lambda binding: (":" in binding.ip, binding.ip, binding.public_port))

@@ -160,8 +160,8 @@ class Plan:
                 networks.add(network)
                 if unit is None or not unit.name:
                     outside.add((network, address))
-                    exposed = container.ports or ()
-                    places |= {(network, address, it.private_port): None for it in exposed}
+                    exposed = (binding.private_port for binding in container.ports or ())
+                    places |= {(network, address, port): None for port in exposed}
                     continue
                 places |= {(network, address, port): None for port, _ in unit.public}
                 if not unit.is_job:

@@ -53,16 +53,21 @@ def plan(
     synced = {id_ for id_, service in agent.services.items() if service.meta.get(SYNC) == sync_id}
     registered = {each.meta.get(CONTAINER_ID, "") for each in agent.services.values()}
     desired = Desired(listing, options, agent.address, registered, set(reported))
-    steps = [Step("remove", Instance(it)) for it in _obsolete(listing, agent, desired, options)]
+    obsolete = _obsolete(listing, agent, desired, options)
+    steps = [Step("remove", Instance(service)) for service in obsolete]
     for id_, instance in desired.instances.items():
         if id_ in synced:
             steps.append(Step(_verb(instance, agent), instance))
-        elif id_ in agent.services or any(it["CheckID"] in agent.checks for it in instance.checks):
+        elif id_ in agent.services or _has_any_check(instance, agent):
             reason = f"another program has registered the ID {id_}"
             desired.problems.append(Problem(instance.service.container, reason))
         else:
             steps.append(Step("add", instance))
     return sorted(steps, key=lambda step: ORDER.index(step.verb)), desired.problems
+
+
+def _has_any_check(instance: Instance, agent: AgentState) -> bool:
+    return any(check["CheckID"] in agent.checks for check in instance.checks)
 
 
 def _verb(instance: Instance, agent: AgentState) -> Verb:

@@ -38,8 +38,8 @@ def settings_of(container: Container, config: Config) -> dict[str, str]:
 
 def without_effect(settings: Iterable[str], config: Config, ports: Sequence[Port]) -> Iterator[str]:
     """The ``settings`` that are ignored. One for a port must name the port inside the container."""
-    numbers = {str(it.number) for it in ports}
-    numbers.update(it.partition("/")[0] for it in config.exposed_ports or ())
+    numbers = {str(port.number) for port in ports}
+    numbers.update(port_text.partition("/")[0] for port_text in config.exposed_ports or ())
     for key in settings:
         match = _SETTING.fullmatch(key)
         if NO_EFFECT.fullmatch(key) or (match and match[1] and match[1] not in numbers):

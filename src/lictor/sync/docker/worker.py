@@ -157,7 +157,8 @@ class Worker:
             if step.verb != "renew":
                 self._attempt(step)
         until = self._now() + RENEWAL_SLICE
-        for step in sorted((it for it in steps if it.verb == "renew"), key=self._due):
+        renewals = (step for step in steps if step.verb == "renew")
+        for step in sorted(renewals, key=self._due):
             if self._due(step) > began or (self._now() > until and self._observer.changed.is_set()):
                 break
             self._attempt(step)

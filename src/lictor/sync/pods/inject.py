@@ -64,18 +64,18 @@ class Injection:
             path += (
                 [spec[key]] if isinstance(spec, dict) and isinstance(spec.get(key), dict) else []
             )
-        own = {key: it for each in path for key, it in _annotations(each)}
-        if not own or labels.boolean(own, "lictor.ignore"):
+        annotations = {key: value for level in path for key, value in _annotations(level)}
+        if not annotations or labels.boolean(annotations, "lictor.ignore"):
             return []
         pod, metadata = path[-1], workload.get("metadata") or {}
         if "containers" not in (pod.get("spec") or ()):
-            raise Unusable(f"only a pod or a workload can have the annotation {min(own)}")
-        if MESH not in own:
-            raise Unusable(f"it has the annotation {min(own)}, but not {MESH}")
+            raise Unusable(f"only a pod or a workload can have the annotation {min(annotations)}")
+        if MESH not in annotations:
+            raise Unusable(f"it has the annotation {min(annotations)}, but not {MESH}")
         spec = pod["spec"]
         account = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"
-        name = _service_name(metadata, own, account)
-        settings = _inject(pod, own, name, self._image)
+        name = _service_name(metadata, annotations, account)
+        settings = _inject(pod, annotations, name, self._image)
         if settings.is_undeclared and settings.protocol != "tcp":
             self.notes.append(
                 f"{name} has several ports or none, so all are plain TCP. For routes and HTTP"
@@ -110,14 +110,18 @@ class Injection:
         return {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}
 
 
-def _service_name(metadata: Object, own: dict[str, str], account: str) -> str:
+def _service_name(metadata: Object, annotations: dict[str, str], account: str) -> str:
     """The name of the workload's service, without its namespace."""
     if names.LABEL in (metadata.get("labels") or ()):  # a pod that was exported from its cluster
         return account.removesuffix(ACCOUNT_SUFFIX)
-    name = own.get("lictor.service") or metadata.get("name") or metadata.get("generateName", "")
+    name = (
+        annotations.get("lictor.service")
+        or metadata.get("name")
+        or metadata.get("generateName", "")
+    )
     name = name.rstrip("-")
     if account not in {"default", name + ACCOUNT_SUFFIX}:
-        if own.get("lictor.service", account) != account:
+        if annotations.get("lictor.service", account) != account:
             raise Unusable(f"its service account {account} names it: remove lictor.service")
         name = account
     if not re.fullmatch(names.NAME, name):
@@ -153,35 +157,35 @@ def _annotations(document: Object) -> Iterator[tuple[str, str]]:
             raise Unusable(f"its annotation {key!r} is not {MESH}")
 
 
-def _inject(pod: Object, own: dict[str, str], name: str, image: str) -> Unit:
+def _inject(pod: Object, annotations: dict[str, str], name: str, image: str) -> Unit:
     spec = pod["spec"]
     for key in ("hostNetwork", "hostPID", "shareProcessNamespace"):
         if str(spec.get(key)).lower() in {"true", "yes", "on", "y"}:
             raise Unusable(f"with {key} it cannot be kept apart from its sidecar or its node")
-    if labels.boolean(own, BALANCE):
+    if labels.boolean(annotations, BALANCE):
         raise Unusable(f"a pod's address is never balanced: remove {BALANCE}, and call its Service")
-    first = {it["name"]: it for it in spec.get("initContainers") or ()}
+    first = {container["name"]: container for container in spec.get("initContainers") or ()}
     first.pop(names.RULES, None)
     former = first.pop(names.SIDECAR, None)
-    settings = _settings(
-        [*first.values(), *spec["containers"]], own | {"lictor.service": name}, former
-    )
+    containers = [*first.values(), *spec["containers"]]
+    settings = _settings(containers, annotations | {"lictor.service": name}, former)
     if settings.pod and not settings.is_job and spec.get("restartPolicy", "Always") == "Always":
         _delay_stop(spec)
     encoded = msgspec.json.encode(settings, enc_hook=str, order="sorted")
     text = encoded.decode().replace("$", "\\u0024")  # Kubernetes would replace $(NAME)
     volumes = _volumes()
     added = _containers(image, text, settings)
-    for each in added:
-        each["resources"] = deepcopy((former or {}).get("resources")) or _resources(
+    for container in added:
+        container["resources"] = deepcopy((former or {}).get("resources")) or _resources(
             spec["containers"]
         )
     spec["initContainers"] = [*added, *first.values()]
-    others = [it for it in spec.get("volumes") or () if it["name"] not in volumes]
-    for each in (*first.values(), *spec["containers"]):
-        if taken := volumes.keys() & {it["name"] for it in each.get("volumeMounts") or ()}:
+    others = [volume for volume in spec.get("volumes") or () if volume["name"] not in volumes]
+    for container in containers:
+        mounted = {mount["name"] for mount in container.get("volumeMounts") or ()}
+        if taken := volumes.keys() & mounted:
             raise Unusable(f"the volume {min(taken)} belongs to the sidecar")
-    spec["volumes"] = others + [{"name": key} | it for key, (_, it) in volumes.items()]
+    spec["volumes"] = others + [{"name": key} | source for key, (_, source) in volumes.items()]
     metadata = pod["metadata"] = pod.get("metadata") or {}
     metadata["labels"] = (metadata.get("labels") or {}) | {names.LABEL: "true"}
     return settings
@@ -196,39 +200,46 @@ def _resources(containers: list[Object]) -> Object:
     limits = {
         key: limit
         for key, limit in (("cpu", "1"), ("memory", "512Mi"))
-        if all(key in ((it.get("resources") or {}).get("limits") or ()) for it in containers)
+        if all(
+            key in ((container.get("resources") or {}).get("limits") or ())
+            for container in containers
+        )
     }
     return {"requests": {"cpu": "10m", "memory": "48Mi"}} | ({"limits": limits} if limits else {})
 
 
-def _settings(containers: list[Object], own: dict[str, str], former: Object | None) -> Unit:
-    """Build the sidecar's settings from the annotations ``own``, and redirect the pod's probes.
+def _settings(containers: list[Object], annotations: dict[str, str], former: Object | None) -> Unit:
+    """Build the sidecar's settings from ``annotations``, and redirect the pod's probes.
 
     The network probes of ``containers`` are changed to call the sidecar, which runs them.
     ``former`` is the sidecar container from an earlier injection, if the pod has one.
     """
-    listed = [it for each in containers for it in each.get("ports") or ()]
-    ports = [Port(int(it["containerPort"]), it.get("protocol", "tcp").lower()) for it in listed]
-    published = tuple(port for port, it in zip(ports, listed, strict=True) if it.get("hostPort"))
-    exposed = sorted({it for it in ports if it.protocol == "tcp"})
-    if taken := [it.number for it in exposed if it.number in TAKEN]:
+    listed = [entry for container in containers for entry in container.get("ports") or ()]
+    ports = [
+        Port(int(entry["containerPort"]), entry.get("protocol", "tcp").lower()) for entry in listed
+    ]
+    published = tuple(
+        port for port, entry in zip(ports, listed, strict=True) if entry.get("hostPort")
+    )
+    exposed = sorted({port for port in ports if port.protocol == "tcp"})
+    if taken := [port.number for port in exposed if port.number in TAKEN]:
         raise Unusable(f"its port {taken[0]} is one that the sidecar needs")
-    public = mesh_labels.public_ports(published, own)
-    if not public and own.get(PUBLIC, "false").lower() != "false":
+    public = mesh_labels.public_ports(published, annotations)
+    if not public and annotations.get(PUBLIC, "false").lower() != "false":
         raise Unusable(f"it has no hostPort, so {PUBLIC} must list its ports")
-    settings = mesh_labels.requested(own, exposed, public, published=public)
+    settings = mesh_labels.requested(annotations, exposed, public, published=public)
     before = msgspec.json.decode(former["args"][-1], type=Unit).pod if former else None
     probes: list[Probe] = []
-    for each in containers:
-        for hook in (each.get("lifecycle") or {}).values():
+    for container in containers:
+        for hook in (container.get("lifecycle") or {}).values():
             action = (hook or {}).get("httpGet")
-            if action and not action.get("host") and Port(_number(each, action)) not in public:
+            if action and not action.get("host") and Port(_number(container, action)) not in public:
                 raise Unusable("the kubelet cannot call its httpGet hook: make it an exec hook")
-        for own_probe in filter(None, map(each.get, _PROBES)):
-            if found := _take_probe(each, own_probe, before.probes if before else ()):
-                own_probe["httpGet"] = {"path": f"/probes/{len(probes)}", "port": PROBE_PORT}
+        for probe in filter(None, map(container.get, _PROBES)):
+            if found := _take_probe(container, probe, before.probes if before else ()):
+                probe["httpGet"] = {"path": f"/probes/{len(probes)}", "port": PROBE_PORT}
                 probes.append(found)
-    pod = PodSettings(tuple(it.number for it in exposed), tuple(probes))
+    pod = PodSettings(tuple(port.number for port in exposed), tuple(probes))
     meta = settings.meta | {"external-source": "kubernetes"}
     return replace(settings, pod=pod, meta=meta, agent_socket="socket.http")
 
@@ -238,7 +249,7 @@ def _take_probe(container: Object, probe: Object, before: tuple[Probe, ...]) -> 
 
     Returns ``None``, and changes nothing, if the probe runs a command or calls another host.
     """
-    kind = next((it for it in ("httpGet", "tcpSocket", "grpc") if probe.get(it)), None)
+    kind = next((key for key in ("httpGet", "tcpSocket", "grpc") if probe.get(key)), None)
     if kind is None or probe[kind].get("host"):
         return None
     action, timeout = probe.pop(kind), float(probe.get("timeoutSeconds") or 1) or 1.0
@@ -249,12 +260,14 @@ def _take_probe(container: Object, probe: Object, before: tuple[Probe, ...]) -> 
         return Probe(
             port, f"grpc:{action.get('service') or ''}" if kind == "grpc" else "tcp", timeout
         )
-    headers = {it["name"].title(): str(it["value"]) for it in action.get("httpHeaders") or ()}
+    headers = {
+        header["name"].title(): str(header["value"]) for header in action.get("httpHeaders") or ()
+    }
     return Probe(port, path, timeout, headers, has_tls=action.get("scheme") == "HTTPS")
 
 
 def _number(container: Object, action: Object) -> int:
-    named = {it.get("name"): it["containerPort"] for it in container.get("ports") or ()}
+    named = {port.get("name"): port["containerPort"] for port in container.get("ports") or ()}
     return labels.parse_port(str(named.get(action["port"], action["port"]))).number
 
 
@@ -300,8 +313,8 @@ def _containers(image: str, text: str, settings: Unit) -> list[Object]:
             "args": [name.removeprefix("lictor-"), text],
             "workingDir": "/",
             "env": [
-                {"name": key, "valueFrom": {"fieldRef": {"fieldPath": it}}}
-                for key, it in fields.items()
+                {"name": key, "valueFrom": {"fieldRef": {"fieldPath": field_path}}}
+                for key, field_path in fields.items()
             ],
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "securityContext": {

@@ -44,7 +44,8 @@ class Options:
 
     def __init__(self, *, node: str, data_dir: str, name: Sequence[str]) -> None:
         self.node, self.path = node, Path(data_dir, TABLE_FILE)
-        self.owners = dict(it.partition("=")[::2] for it in name)
+        pairs = (flag.partition("=") for flag in name)
+        self.owners = {service: namespace for service, _, namespace in pairs}
         if not node:
             raise ValueError("give the name of the Kubernetes node with -node")
         if len(self.owners) < len(name) or not all(self.owners.values()):
@@ -106,7 +107,7 @@ class PodSync:
             lists = [each.objects() for each in self._informers]
         pods, services, slices, local = (each or () for each in lists)
         plan = Plan(pods, services, slices, node=options.node, owners=options.owners)
-        gaps = [Problem(it.subject, it.reason) for it in plan.gaps(local)]
+        gaps = [Problem(gap.subject, gap.reason) for gap in plan.gaps(local)]
         self._problems = sorted(gaps) + sorted({*plan.problems})
         self._reporter.update(self._problems)
         table = self._frontends.applied(plan.table, now=self._tasks.now())
@@ -119,8 +120,9 @@ class PodSync:
 
     def _report(self) -> None:
         self._tasks.pause(REPORT_INTERVAL)
-        own = [Problem("the sync", f"it cannot {it}") for it in self._tasks.health.obstacles()]
-        send = partial(self._check.send, self._client(), POD_MESH_SERVICE, own + self._problems)
+        obstacles = self._tasks.health.obstacles()
+        problems = [Problem("the sync", f"it cannot {task}") for task in obstacles] + self._problems
+        send = partial(self._check.send, self._client(), POD_MESH_SERVICE, problems)
         try:
             send(is_registered=True)
         except NotFound:  # the agent has lost its data

@@ -25,7 +25,7 @@ class Plain(str):
 
 class _Loader(yaml.SafeLoader):
     yaml_implicit_resolvers = {  # noqa: RUF012 - as the library has it
-        first: [it for it in resolvers if it[0].endswith((":null", ":merge"))]
+        first: [(tag, pattern) for tag, pattern in resolvers if tag.endswith((":null", ":merge"))]
         for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
     }
 
@@ -78,15 +78,16 @@ def rewrite(text: str, change: Callable[[Any], list[Any]]) -> str:
 def _copy(value: Any) -> Any:
     """Copy parsed YAML deeply, so that an edit of one use of an anchor changes no other use."""
     if isinstance(value, dict):
-        return {key: _copy(it) for key, it in value.items()}
+        return {key: _copy(child) for key, child in value.items()}
     return list(map(_copy, value)) if isinstance(value, list) else value
 
 
 def _refuse_repeats(node: yaml.Node | None) -> None:
     children = node.value if isinstance(node, yaml.SequenceNode) else []
     if isinstance(node, yaml.MappingNode):
-        keys, children = [it[0].value for it in node.value], [it[1] for it in node.value]
-        if repeated := [it for it in keys if keys.count(it) > 1]:
+        keys = [key.value for key, _ in node.value]
+        children = [child for _, child in node.value]
+        if repeated := [key for key in keys if keys.count(key) > 1]:
             raise ValueError(f"the key {repeated[0]!r} is set twice")
     for each in children:
         _refuse_repeats(each)

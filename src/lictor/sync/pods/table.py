@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions.gaps import Gap
+from lictor.connect.proxycfg.neighbors import Backend
 from lictor.connect.units import mesh_labels
 from lictor.connect.units.labels import BOOLEANS, MAX_NUMBER, MESH, PUBLIC
 from lictor.connect.units.model import (
@@ -52,6 +53,18 @@ class _Backend(NamedTuple):
     def is_public(self) -> bool:
         return self.port in self.pod.public
 
+    def for_table(self) -> Backend:
+        """The pod as others call it: through its sidecar if the target port is public."""
+        port = SIDECAR_PORT if self.is_public else self.port
+        return Backend(self.pod.proxy_id, self.endpoint.addresses[0], port)
+
+
+class _Removed(NamedTuple):
+    """A frontend that has been removed, and stays in the table ``until`` that time."""
+
+    frontend: Frontend
+    until: float
+
 
 class LingeringFrontends:
     """Keeps a removed frontend (a Service's addresses and port) in the table for a short time.
@@ -61,17 +74,21 @@ class LingeringFrontends:
 
     def __init__(self) -> None:
         self._current: dict[object, Frontend] = {}
-        self.gone: dict[object, tuple[float, Frontend]] = {}
+        self.gone: dict[object, _Removed] = {}
         """Each removed frontend that is still kept, with the time at which it will be dropped."""
 
     def applied(self, table: Table, *, now: float) -> Table:
         """Return ``table`` plus the frontends removed in the last :data:`LINGER` seconds."""
-        before, self._current = self._current, {(it.hosts, it.port): it for it in table.frontends}
-        gone = self.gone | {key: (now + LINGER, it) for key, it in before.items()}
+        before = self._current
+        self._current = {(frontend.hosts, frontend.port): frontend for frontend in table.frontends}
+        just_removed = {key: _Removed(frontend, now + LINGER) for key, frontend in before.items()}
         self.gone = {
-            key: it for key, it in gone.items() if now < it[0] and key not in self._current
+            key: removed
+            for key, removed in (self.gone | just_removed).items()
+            if now < removed.until and key not in self._current
         }
-        return replace(table, frontends=(*table.frontends, *(it for _, it in self.gone.values())))
+        lingering = (removed.frontend for removed in self.gone.values())
+        return replace(table, frontends=(*table.frontends, *lingering))
 
 
 class Plan:
@@ -98,29 +115,29 @@ class Plan:
         self.problems: list[Problem] = []
         members, failures, names = {}, {}, {}
         # an address belongs to the newest pod that has it
-        for pod in sorted(pods, key=lambda it: (it.metadata.creation_timestamp or "", _name(it))):
+        for pod in sorted(pods, key=_creation_order):
             if pod.status.phase in {"Succeeded", "Failed"}:
                 continue
-            if (own := self._settings_of(pod)) is None or own.pod is None:
+            if (unit := self._settings_of(pod)) is None or unit.pod is None:
                 continue
-            addresses = tuple((POD_NETWORK, it.ip) for it in pod.status.addresses)
-            found = mesh_labels.member(own, own.pod.exposed, addresses)
+            addresses = tuple((POD_NETWORK, address.ip) for address in pod.status.addresses)
+            found = mesh_labels.member(unit, unit.pod.exposed, addresses)
             self._by_host |= {host: found for _, host in addresses}
-            members[own.container] = replace(found, port=0)  # the pod's own rules know that port
-            self._instances[own.name] += [pod] if own.port else []
+            members[unit.container] = replace(found, port=0)  # the pod's own rules know that port
+            self._instances[unit.name] += [pod] if unit.port else []
             if pod.spec.node_name == node:
-                names[own.container], failures[own.container] = own.name, _failure(pod)
-                self._local[found.proxy_id] = own
+                names[unit.container], failures[unit.container] = unit.name, _failure(pod)
+                self._local[found.proxy_id] = unit
         by_service = defaultdict(list)
         for each in slices:
             key = each.metadata.namespace, each.metadata.labels.get(SERVICE_LABEL)
             by_service[key].append(each)
         frontends = [
             frontend
-            for it in sorted(services, key=_name)
-            for port in it.spec.ports
+            for service in sorted(services, key=_name)
+            for port in service.spec.ports
             for frontend in self._frontend(
-                it, port, by_service[it.metadata.namespace, it.metadata.name]
+                service, port, by_service[service.metadata.namespace, service.metadata.name]
             )
         ]
         self.table = Table((), failures, tuple(members.values()), tuple(frontends), names)
@@ -128,44 +145,50 @@ class Plan:
     def gaps(self, local: Iterable[Pod]) -> Iterator[Gap]:
         """The pods among ``local`` that ask for the mesh, but have no sidecar."""
         for pod in local:
-            own = pod.metadata.annotations
-            asks = MESH in own and not BOOLEANS.get(own.get("lictor.ignore", ""))
+            annotations = pod.metadata.annotations
+            asks = MESH in annotations and not BOOLEANS.get(annotations.get("lictor.ignore", ""))
             if asks and pod.status.phase == "Running" and self._settings_of(pod) is None:
                 cause = "it has no sidecar: pass its manifest through `lictor connect inject`"
                 yield Gap(_name(pod), "this pod", cause)
 
     def _settings_of(self, pod: Pod) -> Unit | None:
-        texts = [it.args[-1] for it in pod.spec.init_containers if it.name == SIDECAR and it.args]
+        texts = [
+            container.args[-1]
+            for container in pod.spec.init_containers
+            if container.name == SIDECAR and container.args
+        ]
         try:
-            own = msgspec.json.decode(texts[0], type=Unit)
+            unit = msgspec.json.decode(texts[0], type=Unit)
         except IndexError, ValueError:
             return None
         ports = [
-            own.port or 1,
-            *(it for it, _ in own.public),
-            *(own.pod.exposed if own.pod else ()),
+            unit.port or 1,
+            *(number for number, _ in unit.public),
+            *(unit.pod.exposed if unit.pod else ()),
         ]
-        if not (re.fullmatch(NAME, own.name) and all(0 < it <= MAX_NUMBER for it in ports)):
+        has_valid_ports = all(0 < number <= MAX_NUMBER for number in ports)
+        if not (re.fullmatch(NAME, unit.name) and has_valid_ports):
             return None
         namespace = pod.metadata.namespace
         # the name could be another namespace's, and the address that of the node
         if SEPARATOR in namespace or pod.spec.host_network:
             return None
-        suffix = "" if self._owners.get(own.name) == namespace else SEPARATOR + namespace
-        return replace(own, name=own.name + suffix, container=pod.metadata.uid.replace("-", ""))
+        suffix = "" if self._owners.get(unit.name) == namespace else SEPARATOR + namespace
+        return replace(unit, name=unit.name + suffix, container=pod.metadata.uid.replace("-", ""))
 
     def _endpoints(
         self, service: Service, port: Port, slices: Sequence[EndpointSlice]
     ) -> list[tuple[Endpoint, int]]:
         """The endpoints that this node may use for a Service's ``port``, with their targets."""
         is_local = service.spec.internal_traffic_policy == "Local"
+        ordered = sorted(slices, key=lambda slice_: (slice_.address_type, slice_.metadata.name))
         return [
-            (it, target.port)
-            for each in sorted(slices, key=lambda it: (it.address_type, it.metadata.name))
-            for target in each.ports or ()
+            (endpoint, target.port)
+            for slice_ in ordered
+            for target in slice_.ports or ()
             if target.port and (target.name or "") == (port.name or "")
-            for it in each.endpoints or ()
-            if it.addresses and (it.node_name == self._node or not is_local)
+            for endpoint in slice_.endpoints or ()
+            if endpoint.addresses and (endpoint.node_name == self._node or not is_local)
         ]
 
     def _frontend(
@@ -174,34 +197,35 @@ class Plan:
         """Build the table's entry for one port of a Service; none if kube-proxy should serve it."""
         spec, endpoints = service.spec, self._endpoints(service, port, slices)
         meshed = [
-            _Backend(self._by_host[it.addresses[0]], it, target)
-            for it, target in endpoints
-            if it.addresses[0] in self._by_host
+            _Backend(self._by_host[endpoint.addresses[0]], endpoint, target)
+            for endpoint, target in endpoints
+            if endpoint.addresses[0] in self._by_host
         ]
         self._report_closed(service, port.protocol.lower(), meshed)
-        meshed = [it for it in meshed if it.is_declared or not it.is_public]
-        ready = [it for it in meshed if _is_ready(it.endpoint)]
-        hosts = tuple(it for it in spec.cluster_ips if it != "None")
+        meshed = [backend for backend in meshed if backend.is_declared or not backend.is_public]
+        ready = [backend for backend in meshed if _is_ready(backend.endpoint)]
+        hosts = tuple(host for host in spec.cluster_ips if host != "None")
         if not (meshed and hosts and port.port and port.protocol == "TCP"):
             return []
-        if not ready and any(_is_ready(it) for it, _ in endpoints):
+        if not ready and any(_is_ready(endpoint) for endpoint, _ in endpoints):
             return []  # only pods outside the mesh are ready
-        ready = ready or [it for it in meshed if it.endpoint.conditions.terminating]
-        (name, _), *others = Counter(it.pod.service for it in ready or meshed).most_common()
-        if others and any(it.pod.proxy_id in self._local for it in meshed):
+        ready = ready or [backend for backend in meshed if backend.endpoint.conditions.terminating]
+        pod_counts = Counter(backend.pod.service for backend in ready or meshed)
+        (name, _), *others = pod_counts.most_common()
+        if others and any(backend.pod.proxy_id in self._local for backend in meshed):
             reason = f"only the pods of {name} get its calls: give all its pods one service account"
             self.problems.append(Problem(_name(service), reason))
         backends = {  # a pod with two addresses keeps the first
-            it.pod.proxy_id: (it.endpoint.addresses[0], SIDECAR_PORT if it.is_public else it.port)
-            for it in reversed(ready)
-            if it.pod.service == name
+            backend.pod.proxy_id: backend.for_table()
+            for backend in reversed(ready)
+            if backend.pod.service == name
         }
-        listed = tuple((id_, *at) for id_, at in sorted(backends.items()))
+        listed = tuple(sorted(backends.values()))
         # routes choose among all instances, so they could lead away from the Service's pods
         selects_all = bool(spec.selector) and all(
-            spec.selector.items() <= it.metadata.labels.items() for it in self._instances[name]
+            spec.selector.items() <= pod.metadata.labels.items() for pod in self._instances[name]
         )
-        is_declared = selects_all and all(it.is_declared for it in ready or meshed)
+        is_declared = selects_all and all(backend.is_declared for backend in ready or meshed)
         return [
             Frontend(
                 name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP"
@@ -212,10 +236,10 @@ class Plan:
         """Report the ports of this node's pods that the Service needs, but that are closed."""
         if protocol == "tcp" and service.spec.type == "ClusterIP":
             return
-        for it in meshed:
-            own = self._local.get(it.pod.proxy_id)
-            if own and (it.port, protocol) not in own.public and it.port not in own.closed:
-                port = it.port if protocol == "tcp" else f"{it.port}/{protocol}"
+        for backend in meshed:
+            unit, number = self._local.get(backend.pod.proxy_id), backend.port
+            if unit and (number, protocol) not in unit.public and number not in unit.closed:
+                port = number if protocol == "tcp" else f"{number}/{protocol}"
                 closed = "callers outside the mesh" if protocol == "tcp" else "all callers"
                 reason = (
                     f"its pods' port {port} is closed to {closed}: to open it, add it to {PUBLIC}"
@@ -227,12 +251,17 @@ def _is_ready(endpoint: Endpoint) -> bool:
     return endpoint.conditions.ready is not False
 
 
-def _name(it: Pod | Service) -> str:
-    return f"{it.metadata.namespace}/{it.metadata.name}"
+def _name(resource: Pod | Service) -> str:
+    return f"{resource.metadata.namespace}/{resource.metadata.name}"
+
+
+def _creation_order(pod: Pod) -> tuple[str, str]:
+    return pod.metadata.creation_timestamp or "", _name(pod)
 
 
 def _failure(pod: Pod) -> str:
     if pod.metadata.deletion_timestamp:
         return "The pod is stopping."
-    is_ready = any((it.type, it.status) == ("Ready", "True") for it in pod.status.conditions)
+    conditions = ((condition.type, condition.status) for condition in pod.status.conditions)
+    is_ready = ("Ready", "True") in conditions
     return "" if is_ready else "The pod is not ready."
