@@ -6,7 +6,7 @@ A record is frozen. Its JSON has Consul's Go field names in declaration order, a
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, Final, NewType
+from typing import Any, Final, NamedTuple, NewType
 
 import msgspec
 
@@ -49,6 +49,17 @@ _ACRONYMS: Final = {
     "id": "ID", "ttl": "TTL", "http": "HTTP", "tcp": "TCP", "udp": "UDP", "tls": "TLS",
     "grpc": "GRPC", "dns": "DNS", "ns": "NS", "ip": "IP", "ca": "CA", "sni": "SNI", "wan": "WAN",
 }  # fmt: skip
+
+
+class Backend(NamedTuple):
+    """A ready pod behind a Kubernetes Service, with the address and port that take mutual TLS.
+
+    Sidecars of other releases read it as an array of exactly three, so it cannot get a new field.
+    """
+
+    proxy_id: str
+    host: str
+    port: int
 
 
 def go_name(field: str) -> str:

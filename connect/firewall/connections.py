@@ -45,10 +45,10 @@ class InetSocket(NamedTuple):
     @property
     def addresses(self) -> tuple[bytes, bytes]:
         """The local address and the peer's address, as packets carry them."""
-        own, peer = self.id[4:20], self.id[20:36]
+        local, peer = self.id[4:20], self.id[20:36]
         if self.family == socket.AF_INET:
-            return own[:4], peer[:4]
-        return own.removeprefix(_MAPPED), peer.removeprefix(_MAPPED)
+            return local[:4], peer[:4]
+        return local.removeprefix(_MAPPED), peer.removeprefix(_MAPPED)
 
     @property
     def host(self) -> str:
@@ -56,15 +56,20 @@ class InetSocket(NamedTuple):
         return str(ip_address(self.addresses[0]))
 
     @property
-    def peer(self) -> tuple[str, int]:
-        """The peer's host and port, before any redirection."""
-        return str(ip_address(self.addresses[1])), int.from_bytes(self.id[2:4])
+    def peer_host(self) -> str:
+        """The peer's address, before any redirection."""
+        return str(ip_address(self.addresses[1]))
+
+    @property
+    def peer_port(self) -> int:
+        """The peer's port, before any redirection."""
+        return int.from_bytes(self.id[2:4])
 
     @property
     def is_local(self) -> bool:
         """Whether the socket's peer is in this network namespace too."""
-        own, peer = self.addresses
-        return own == peer or ip_address(peer).is_loopback
+        local, peer = self.addresses
+        return local == peer or ip_address(peer).is_loopback
 
 
 def diagnostics_socket() -> socket.socket:
@@ -111,9 +116,9 @@ def reset(one: InetSocket) -> bool:
 
 def forget(one: InetSocket) -> None:
     """Delete a connection's tracking entry, so that NAT sees its next packet as the first."""
-    own, peer = one.addresses
-    family, kind = (socket.AF_INET, 1) if len(own) == 4 else (socket.AF_INET6, 3)
-    hosts = attribute(kind, own) + attribute(kind + 1, peer)
+    local, peer = one.addresses
+    family, kind = (socket.AF_INET, 1) if len(local) == 4 else (socket.AF_INET6, 3)
+    hosts = attribute(kind, local) + attribute(kind + 1, peer)
     values = bytes([socket.IPPROTO_TCP]), one.id[:2], one.id[2:4]
     ports = b"".join(attribute(*each) for each in enumerate(values, 1))
     flow = attribute(_NESTED | 1, attribute(_NESTED | 1, hosts) + attribute(_NESTED | 2, ports))

@@ -7,12 +7,13 @@ of two hosts have the same addresses.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.records import Backend
 
 from .agent_api import AgentFailure
 from .snapshot import (
@@ -32,17 +33,6 @@ IS_POD: Final = "lictor_pod"
 OWN_ADDRESSES: Final = "lictor_container_addresses"
 """The keys in the ``Config`` of a container's or a pod's proxy registration. The built-in proxy
 gets its neighbors directly, which spares the catalog those writes."""
-
-
-class Backend(NamedTuple):
-    """A ready pod behind a Kubernetes Service, with the address and port that take mutual TLS.
-
-    Sidecars of other releases read it as an array of exactly three, so it cannot get a new field.
-    """
-
-    proxy_id: str
-    host: str
-    port: int
 
 
 class ProxyFrontend(Struct, frozen=True):

@@ -57,7 +57,9 @@ class Request:
             tags = tags[1:-1] if tags.count(tags[0]) == 2 else tags  # as in `- lictor.tags="a,b"`
         self.tags = tuple(dict.fromkeys(split_tags(tags)))
         self.meta = {
-            key.removeprefix("meta."): it for key, it in values.items() if key.startswith("meta.")
+            key.removeprefix("meta."): text
+            for key, text in values.items()
+            if key.startswith("meta.")
         }
         for key in self.meta:
             if not META_KEY.fullmatch(key) or key.startswith(_OWN_META):

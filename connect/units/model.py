@@ -7,8 +7,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from lictor.connect.proxycfg.neighbors import Backend
-from lictor.connect.records import CONTAINER_NAME
+from lictor.connect.records import CONTAINER_NAME, Backend
 
 AGENT_FOLDER: Final = "/run/agent"
 SYNC_FOLDER: Final = "/run/sync"

@@ -170,8 +170,8 @@ class UnitNetwork:
         denied = [connection for connection in self.earlier if connection.id in ids]
         self.earlier = [connection for connection in self.earlier if connection.id not in ids]
         if not self._reset(denied):  # then only a rule can end them, with all of their callers
-            callers = {connection.peer[0] for connection in denied}
-            self.earlier = [each for each in self.earlier if each.peer[0] not in callers]
+            callers = {connection.peer_host for connection in denied}
+            self.earlier = [each for each in self.earlier if each.peer_host not in callers]
         self._spare()
 
     def close(self) -> None:
@@ -271,7 +271,7 @@ class UnitNetwork:
             connection
             for connection in connections.tcp_sockets(self._diagnostics, connections.CONNECTED)
             if connection.port in ports and not connection.is_local
-            if not (connection.port in unit.for_host and connection.peer[0] in unit.gateways)
+            if not (connection.port in unit.for_host and connection.peer_host in unit.gateways)
         ]
         self._decide_at = now + DECISION_TIME
         self._rules = replace(self._rules, earlier=Earlier(tuple(sorted(ports))))
@@ -283,9 +283,9 @@ class UnitNetwork:
         unit, refused, unknown = self.unit, [], []
         for connection in self._unknown:
             is_closed = not unit.name or unit.is_job or connection.port in unit.closed
-            if not is_closed and connection.peer[0] in members:
+            if not is_closed and connection.peer_host in members:
                 self.earlier.append(connection)
-            elif is_closed or now >= self._decide_at or connection.peer[0] in unit.gateways:
+            elif is_closed or now >= self._decide_at or connection.peer_host in unit.gateways:
                 refused.append(connection)
             else:
                 unknown.append(connection)
@@ -294,7 +294,7 @@ class UnitNetwork:
         self._reset(refused)
 
     def _spare(self) -> None:
-        spared = tuple(sorted({connection.peer[0] for connection in self.earlier}))
+        spared = tuple(sorted({connection.peer_host for connection in self.earlier}))
         earlier = Earlier(self._rules.earlier.ports, spared, is_deciding=bool(self._unknown))
         self._install(replace(self._rules, earlier=earlier))
 

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxy.policy.transparent import VIRTUAL_NETWORK
-from lictor.connect.proxycfg.neighbors import Backend, Neighbors, ProxyFrontend
+from lictor.connect.proxycfg.neighbors import Neighbors, ProxyFrontend
 from lictor.connect.proxycfg.snapshot import (
     PATIENT_TIMEOUT,
     Address,
@@ -18,6 +18,7 @@ from lictor.connect.proxycfg.snapshot import (
     Snapshot,
     Upstream,
 )
+from lictor.connect.records import Backend
 
 from .model import PROXY_PORTS, SIDECAR_PORT, Frontend, Table, Unit
 from .rules import Redirected

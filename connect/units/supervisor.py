@@ -239,4 +239,4 @@ class Supervisor:
 
 
 def _earlier_calls(network: UnitNetwork) -> tuple[link.EarlierCall, ...]:
-    return tuple(link.EarlierCall(each.id, each.peer[0], each.port) for each in network.earlier)
+    return tuple(link.EarlierCall(each.id, each.peer_host, each.port) for each in network.earlier)

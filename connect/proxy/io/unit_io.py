@@ -42,13 +42,12 @@ class UnitIO(NestedIO):
         self.ipv6 = any(listener.family == socket.AF_INET6 for listener in listeners)
         self._new_socket, self._names = supply.tcp, HostResolver(look_up)
 
-    @property
+    @property  # type: ignore[explicit-override]  # mypy overlooks it if there is a setter
     @override
     def now(self) -> float:
         return self._scheduler.now
 
     @now.setter
-    @override
     def now(self, now: float) -> None:
         self._scheduler.now = now
 

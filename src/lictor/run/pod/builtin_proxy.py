@@ -41,7 +41,7 @@ def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
     """
     with diagnostics_socket() as diagnostics:
         calls = tcp_sockets(diagnostics, CONNECTING | CONNECTED)
-    called = {call.peer for call in calls if not call.is_local}
+    called = {(call.peer_host, call.peer_port) for call in calls if not call.is_local}
     unready = [
         upstream
         for upstream in upstreams

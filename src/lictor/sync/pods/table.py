@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions.gaps import Gap
-from lictor.connect.proxycfg.neighbors import Backend
+from lictor.connect.records import Backend
 from lictor.connect.units import mesh_labels
 from lictor.connect.units.labels import BOOLEANS, MAX_NUMBER, MESH, PUBLIC
 from lictor.connect.units.model import (
