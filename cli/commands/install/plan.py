@@ -184,8 +184,13 @@ def _restart_notes(facts: Facts, changes: Sequence[Change]) -> Iterator[str]:
     if is_affected and is_running and Start(AGENT_UNIT) not in changes:  # I3
         yield "The agent uses the new files after `systemctl restart lictor`."
     replaced = {it.path.name for it in changes if isinstance(it, Write) and it.path in facts.files}
-    if replaced & (facts.shipped_units.keys() - {AGENT_UNIT}):
+    if replaced & (facts.shipped_units.keys() - {AGENT_UNIT, layout.SYNC_PROXY_UNIT}):
         yield "Running proxies use the new units after a reload, and `lictor-run@` after a restart."
+    if layout.SYNC_PROXY_UNIT in replaced and facts.unit(layout.SYNC_PROXY_UNIT).is_active:
+        yield (
+            "The containers' proxy uses its new unit after `systemctl restart lictor-sync-proxy`,"
+            " which ends their connections."
+        )
 
 
 def local(listeners: Sequence[Listen]) -> Listen:

@@ -21,6 +21,7 @@ from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
 from lictor.cli.commands.install.plan import (
     missing_settings,
+    notes,
     plan_install,
     plan_uninstall,
     resolved_steps,
@@ -184,6 +185,22 @@ def test_an_upgrade_writes_the_unit_of_the_proxy_and_restarts_a_running_docker_s
     assert written(planned).keys() == {UNITS / sync, UNITS / proxy}
     assert planned[2:] == [changes.systemctl("daemon-reload"), changes.Start(sync)]
     assert changes.Remove(UNITS / proxy) in plan_uninstall(installed().files)
+
+
+def test_a_changed_unit_of_the_containers_proxy_asks_for_a_restart_since_it_has_no_reload():
+    facts, proxy = installed(), layout.SYNC_PROXY_UNIT
+    facts.files[UNITS / proxy] += b"# of a former release"
+    facts.units[proxy] = RUNNING
+    planned = plan(Request(), facts)
+    assert changes.Start(proxy) not in planned
+    advice = "\n".join(notes(facts, preview(Request(), facts, Source.EXISTING).config, planned))
+    assert "systemctl restart lictor-sync-proxy" in advice
+    assert "reload" not in advice
+
+
+def test_systemd_leaves_the_children_of_the_containers_proxy_to_their_parent():
+    settings = shipped_units()[layout.SYNC_PROXY_UNIT].splitlines()
+    assert {"KillMode=mixed", "OOMPolicy=continue"} <= set(settings)
 
 
 @pytest.mark.parametrize(
