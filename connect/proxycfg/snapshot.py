@@ -50,7 +50,10 @@ OUTBOUND_PORT: Final = 15001
 """The default port of a transparent proxy's outbound listener."""
 
 PATIENT_TIMEOUT: Final = 20.0
-"""Seconds to connect to a container that no other can replace: its sidecar may be starting."""
+"""Seconds to connect to a container that no other can replace: its proxy may be starting."""
+JOIN_TIMEOUT: Final = 90.0
+"""Seconds for which calls wait for a new container to join the mesh. An overloaded host that starts
+several stacks has needed 40 s, and a program may not survive the reset of its first connection."""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

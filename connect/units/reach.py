@@ -9,8 +9,9 @@ from typing import Final, NamedTuple
 
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxy.policy.transparent import VIRTUAL_NETWORK
-from lictor.connect.proxycfg.neighbors import Neighbors, ProxyFrontend
+from lictor.connect.proxycfg.neighbors import Neighbors, ProxyFrontend, is_routed
 from lictor.connect.proxycfg.snapshot import (
+    JOIN_TIMEOUT,
     PATIENT_TIMEOUT,
     Address,
     LocalPeer,
@@ -121,11 +122,13 @@ def awaited_hosts(
 
 def _is_starting(container: Neighbor, upstream: Upstream | None, peers: Mapping[str, Peer]) -> bool:
     age, unit, protocol = peers[container.proxy_id]
-    if age >= PATIENT_TIMEOUT:
+    if age >= JOIN_TIMEOUT:
         return False
     if upstream is None or container not in upstream.containers or unit is None or not protocol:
         return True
     if not container.port:  # its calls need no instance in the catalog
+        return False
+    if age >= PATIENT_TIMEOUT and is_routed(upstream):  # it may lead to no instance on purpose
         return False
     if age >= SETTLE_TIME:
         return not _has_endpoints(upstream)

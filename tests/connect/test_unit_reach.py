@@ -95,7 +95,8 @@ def test_only_a_neighbor_of_the_built_in_proxy_is_one_hop_away():
         (snapshot(RUNNING, "a removed container"), Peer(0, DB, "tcp"), (HERE,)),
         (snapshot(RUNNING, "on another host"), Peer(3, DB, "tcp"), ()),
         (snapshot(RUNNING), Peer(3, DB, "tcp"), (HERE, VIRTUAL)),
-        (snapshot(RUNNING), Peer(21), ()),
+        (snapshot(RUNNING), Peer(40, DB, "tcp"), (HERE, VIRTUAL)),
+        (snapshot(RUNNING), Peer(91), ()),
     ],
 )
 def test_a_call_to_a_new_container_waits_until_it_can_be_carried(known, peer, awaited):

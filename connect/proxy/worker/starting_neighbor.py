@@ -8,7 +8,7 @@ from typing import Final
 from lictor.connect.proxy.io.interfaces import Socket, Timer
 from lictor.connect.proxy.stats import Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
-from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT
+from lictor.connect.proxycfg.snapshot import JOIN_TIMEOUT
 
 from .listeners import Accepted
 
@@ -32,7 +32,7 @@ class EarlyCall:
         self._accepted = accepted
         self._host = host
         self._route = route
-        self._deadline = state.io.now + PATIENT_TIMEOUT
+        self._deadline = state.io.now + JOIN_TIMEOUT
         self._timer: Timer | None = None
 
     def start(self) -> None:

@@ -16,7 +16,7 @@ from support.mesh.units import (
 )
 
 from lictor.connect.proxy.ipc import DrainInbound
-from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT, Address
+from lictor.connect.proxycfg.snapshot import JOIN_TIMEOUT, PATIENT_TIMEOUT, Address
 
 PORTS = pytest.mark.parametrize(
     ("protocol", "port"), [("tcp", DECLARED), ("tcp", OTHER), ("http", OTHER), ("", OTHER)]
@@ -245,7 +245,7 @@ def test_the_wait_for_an_awaited_neighbor_ends_with_a_deadline_or_a_drain():
     stack = Stack()
     stack.web.change_container(awaited=HOSTS)
     stack.connect()
-    stack.pass_time(PATIENT_TIMEOUT + 0.05)
+    stack.pass_time(JOIN_TIMEOUT + 0.05)
     assert len(stack.db.applications) == 1
     client = stack.connect()
     stack.web.worker.drain(1.0)
