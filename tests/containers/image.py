@@ -66,10 +66,10 @@ def fetch(steps: Steps) -> None:
     if not system().exists():
         with steps(f"Debian {RELEASE} with Python {PYTHON}, once"):
             _make_system()
-    if _wheels().exists():
+    if wheels().exists():
         return
     with steps("The libraries as wheels, once"):
-        unfinished = _wheels().with_suffix(".part")
+        unfinished = wheels().with_suffix(".part")
         run(
             *(sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"),
             *("--only-binary", ":all:", "--python-version", PYTHON),
@@ -77,7 +77,7 @@ def fetch(steps: Steps) -> None:
             *_requirements(),
             seconds=MAKE_SECONDS,
         )
-        unfinished.rename(_wheels())
+        unfinished.rename(wheels())
 
 
 def brought_along(steps: Steps) -> dict[str, str]:
@@ -89,7 +89,7 @@ def brought_along(steps: Steps) -> dict[str, str]:
             path = f"ENV PATH={usual}:{PYTHON_PREFIX}/bin"
             run("docker", "import", "-c", path, system(), bare, seconds=MAKE_SECONDS)
         pip = f"COPY . {WHEELS}\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}"
-        build(OWN, f"FROM {bare}\n{pip}", "--file=-", _wheels())
+        build(OWN, f"FROM {bare}\n{pip}", "--file=-", wheels())
         for name, instructions in STOCK.items():
             tag = os.environ[f"{name.upper()}_IMAGE"] = f"lictor-compose-test/{name}"  # for Compose
             build(tag, f"FROM {bare}\n{instructions}", "-")
@@ -124,7 +124,8 @@ def system() -> Path:
     return cache() / f"{RELEASE}-{PYTHON}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
 
 
-def _wheels() -> Path:
+def wheels() -> Path:
+    """The folder of the libraries."""
     wanted = repr((PYTHON, _requirements(), (REPOSITORY / "requirements.lock").read_text()))
     return cache() / f"wheels-{zlib.crc32(wanted.encode()):08x}"
 

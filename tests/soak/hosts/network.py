@@ -136,8 +136,8 @@ class Network(ExitStack):
             **{"input": "", "timeout": SECONDS} | options,
         )
 
-    def boot(self, name, version=12, packages=()):
-        """A new host with that version of Debian, at the next address."""
+    def boot(self, name, version=12, packages=(), flags=()):
+        """A new host with that version of Debian, at the next address. ``flags`` are nspawn's."""
         root = debian.root_with(version, *packages) if packages else debian.root_of(version)
         host = self.hosts[name] = Host(self, name, f"10.0.0.{len(self.hosts) + 1}")
         host.prepare_disk()
@@ -148,7 +148,7 @@ class Network(ExitStack):
         with (host.folder / "console.log").open("w") as console:
             process = self.namespace(
                 subprocess.Popen,
-                ["sh", "-c", enter, HERE / "boot.sh", name, root],
+                ["sh", "-c", enter, HERE / "boot.sh", name, root, *flags],
                 cwd=host.folder,
                 stdin=subprocess.DEVNULL,
                 stdout=console,
