@@ -12,7 +12,8 @@ from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
 from lictor.connect.intentions.allow_label import CONFIG_KEY, LABEL
-from lictor.connect.records import CONTAINER_NAME
+from lictor.connect.proxycfg.neighbors import INBOUND_PORT
+from lictor.connect.records import CONTAINER_NAME, OUTBOUND_ONLY
 from lictor.connect.units.labels import allowed_callers
 
 SUGGEST = "/v1/lictor/intentions/suggest"
@@ -62,6 +63,19 @@ async def test_explain_and_check_name_the_label_that_denies(cluster, lictor):
     assert (await lictor(cluster, "intention", "explain", "-port=1", "-path=/", "a", "db"))[0] == 2
     await intend(cluster, "web", "db", "deny")
     assert await explain(cluster, "web") == (False, False)
+
+
+@simulated(1, **SAFE)
+async def test_a_container_without_a_declared_port_is_explained_too(cluster):
+    configs = {"server": {CONFIG_KEY: "web:8001", INBOUND_PORT: 15006}, "job": {INBOUND_PORT: 0}}
+    for name, config in configs.items():
+        proxy = {"DestinationServiceName": "db", "Config": config}
+        fields = {"ID": name, "Service": "db-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
+        fields |= {"Proxy": proxy, "Meta": {CONTAINER_NAME: name, OUTBOUND_ONLY: "true"}}
+        await put(cluster, "catalog/register", {"Node": "n", "Address": "::1", "Service": fields})
+    assert await explain(cluster, "web", "&port=8001") == (True, False)
+    assert await explain(cluster, "web", "&port=8002") == (False, True)
+    assert await explain(cluster, "blog") == (False, True)
 
 
 @simulated(1, **SAFE)
