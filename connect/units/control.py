@@ -28,6 +28,8 @@ TIMEOUT: Final = 30.0
 """Seconds for the parent's answer. It enters every new unit first."""
 HOLD_LEASE: Final = 4.5
 """Seconds after a :class:`Desired` for which the parent holds back calls to new containers."""
+RENEWAL: Final = b"\n"
+"""The request that only renews the hold. It has no answer."""
 
 
 class Process(Struct, frozen=True):
@@ -111,6 +113,14 @@ def exchange(data_dir: Path, desired: Desired) -> Status:
                 return msgspec.json.decode(answer.readline(), type=Status)
             except ValueError as error:
                 raise ConnectionError("the proxy's parent gave no valid answer") from error
+
+
+def renew_hold(data_dir: Path) -> None:
+    """Have the parent of ``data_dir`` renew the hold. Raises OSError."""
+    with control_address(data_dir) as address, socket.socket(socket.AF_UNIX) as link:
+        link.settimeout(HOLD_LEASE)
+        link.connect(address)
+        link.sendall(RENEWAL)
 
 
 def start_parent(data_dir: Path) -> subprocess.Popen[bytes]:

@@ -35,6 +35,8 @@ from lictor.process.log_output import LOGS
 from lictor.runtime.linux.pidfd import pidfd_open
 
 from .control import (
+    HOLD_LEASE,
+    RENEWAL,
     TRANSIENT,
     Desired,
     PlacedUnit,
@@ -74,6 +76,7 @@ class Parent:
         self._supervisor = Supervisor(private, self._networks, self._selector, now)
         self._hold: Hold | None = None
         self._hold_error = ""
+        self._renewed_at = now()
         self._desired: Desired | None = None
         self._heard_at = now()
         self._is_stopping = False
@@ -89,6 +92,7 @@ class Parent:
             signal.signal(number, lambda *_: None)
         self._watch(signals, partial(self._on_signals, signals))
         self._watch(control, partial(self._answer, control))
+        self._update_hold(renew=True)  # at a boot, the engine may start before the sync
         next_pass = 0.0
         while not self._is_stopping:
             for key, _ in self._selector.select(max(next_pass - self._now(), 0.0)):
@@ -123,7 +127,10 @@ class Parent:
         try:
             with control.accept()[0] as link, link.makefile("rb") as request:
                 link.settimeout(REQUEST_TIMEOUT)
-                desired = msgspec.json.decode(request.readline(), type=Desired)
+                if (line := request.readline()) == RENEWAL:
+                    self._update_hold(renew=True)
+                    return
+                desired = msgspec.json.decode(line, type=Desired)
                 if self._is_transient and desired.version != __version__:
                     self._is_stopping = True  # the sync starts a parent of its own release
                     return
@@ -180,6 +187,8 @@ class Parent:
         for process in self._networks.keys() - placed_units.keys():
             self._leave(process)
         for placed in desired.units:
+            if renew and self._hold and self._now() > self._renewed_at + HOLD_LEASE / 2:
+                self._update_hold(renew=True)  # a busy host needs seconds to enter many units
             if placed.process not in self._ended:
                 self._guarded(placed.process, partial(self._advance, placed, members))
         self._admit_unmarked()
@@ -250,6 +259,8 @@ class Parent:
     # -- the hold ----------------------------------------------------------------------------------
 
     def _update_hold(self, *, renew: bool = False) -> None:
+        if renew:
+            self._renewed_at = self._now()
         try:
             if self._hold is None and renew and self._desired is not None:
                 self._hold = Hold(self._desired.owner)

@@ -432,6 +432,21 @@ def test_the_hold_is_renewed_only_while_the_engine_answers(host):
     assert [ids(it.process for it in sent.units) for sent in host.sent[2:]] == [{DB.id}]
 
 
+def test_the_hold_goes_on_while_an_answer_of_the_engine_is_awaited(host):
+    def answer_late():
+        host.time += 4
+        host.mesh.hold_for_engine()
+        raise EngineError(0, "timed out")
+
+    host.sync()
+    host.ping, host.renew_hold = answer_late, Mock()
+    with pytest.raises(EngineError):
+        host.sync(1)
+    host.time += 4
+    host.mesh.hold_for_engine()
+    host.renew_hold.assert_called_once()
+
+
 def test_a_list_without_the_network_mode_makes_no_unit_of_the_host(host):
     host.modes[WEB.id] = "host"
     assert (host.names(), host.gaps()) == ([], ["web"])

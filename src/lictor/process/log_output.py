@@ -28,7 +28,7 @@ LEVELS: Final = {
 }  # fmt: skip
 """Level names that operators may use, and their weight."""
 
-TOP_LEVEL_LOGGERS: Final = frozenset({"agent", "proxy", "run", "sync"})
+TOP_LEVEL_LOGGERS: Final = frozenset({"agent", "parent", "proxy", "run", "sync"})
 """Top-level logger names; all others get the prefix ``agent.``."""
 
 _NAMES: Final = {

@@ -17,7 +17,7 @@ from support.polling import wait_for
 from support.sidecars import forget_intention, intend
 
 from lictor.connect.units import control
-from lictor.connect.units.control import HOLD_LEASE
+from lictor.connect.units.control import HOLD_LEASE, renew_hold
 from lictor.connect.units.model import Unit
 
 pytestmark = [
@@ -212,6 +212,9 @@ def test_an_unlabelled_container_is_held_only_until_it_is_listed_or_the_sync_han
     host.syncing.clear()
     host.sync()
     second = host.create("second").serve(80, greet).join(1, 9)
+    for _ in range(int(HOLD_LEASE) + 2):  # as while the sync awaits the engine's answer
+        renew_hold(host.folder / "data")
+        assert not greeting(neighbor, second.address, timeout=1)
     wait_for(
         "the end of the hold", lambda: connects(neighbor, second.address), seconds=HOLD_LEASE + 5
     )

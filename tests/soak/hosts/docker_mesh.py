@@ -183,8 +183,11 @@ def check_restarts(host, package):
 
 
 def check_reboot(host):
-    """The ports are open until the engine answers, and then closed."""
-    announce("A reboot")
+    """Docker starts the containers before it answers the sync. At a boot, it may also be first."""
+    announce("A restart of the engine, and a reboot")
+    host.run("systemctl restart docker")
+    host.until(f"test $({READY}) = 200 && {CALL_DB} && {CALL_RPC}")
+    assert host.run("docker logs neighbor | sort -u") == UNLABELLED
     host.reboot()
     host.until(f"test $({READY}) = 200 && {CALL_DB} && {CALL_RPC}")
     assert "ordering cycle" not in host.run("journalctl -b")

@@ -23,7 +23,7 @@ from lictor.sync.startup import started
 from lictor.sync.term import Retries, log
 
 from .engine import WRITE_TIMEOUT, Engine
-from .mesh import Mesh
+from .mesh import RECHECK, Mesh
 from .mesh_folder import Folder, find_home
 from .mesh_report import MeshReport
 from .observer import Observer
@@ -68,8 +68,9 @@ def run_docker_sync(
             stack.callback(mesh.tracker.changed.set)
         stack.callback(stop.set)
         keeping = executor.submit(mesh.run, stop) if mesh else None
-        if keeping:
+        if mesh and keeping:
             keeping.add_done_callback(lambda _: stop.set())
+            threading.Thread(target=_hold, args=(mesh, stop), name="hold", daemon=True).start()
         worker = new_worker(_await_token(connect, stop) if mesh else connect())
         if address:
             from lictor.sync.listener import listening  # aiohttp is slow to load
@@ -79,6 +80,11 @@ def run_docker_sync(
         worker.run(stop)
         if keeping:
             keeping.result()
+
+
+def _hold(mesh: Mesh, stop: threading.Event) -> None:
+    while not stop.wait(RECHECK):
+        mesh.hold_for_engine()
 
 
 def _await_token(connect: Callable[[], Client], stop: threading.Event) -> Client:

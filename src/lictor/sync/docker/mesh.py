@@ -4,15 +4,15 @@ This part of the sync has a thread of its own, never calls the agent, and goes o
 its table file. So closing a port needs only the engine and the parent.
 
 Invariants
-    I1  Each message to the parent follows an answer of the engine. A message renews the hold on new
-        containers, which must lapse when the sync cannot see them.
+    I1  The hold on new containers is renewed only after an answer of the engine, or while one is
+        awaited. So it lapses if the sync hangs or cannot reach the engine.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final, NamedTuple
 
@@ -36,6 +36,8 @@ from .tracker import Tracker
 RENEWAL: Final = 1.0
 RECHECK: Final = 0.2
 """Seconds between two messages to the parent, and until the next after an event or a failure."""
+LATE_ANSWER: Final = 0.1
+"""Seconds without an answer of the engine, after which the hold is renewed all the same."""
 LIST_INTERVAL: Final = 3.0
 """Seconds between two whole lists. While events arrive, a list waits for up to twice as long."""
 PARENT_START_TIME: Final = 5.0
@@ -86,7 +88,7 @@ class Mesh:
         self._claimed: Set[str] = frozenset()
         self._labelled_starts: Set[tuple[str, ...]] = frozenset()
         self._gaps, self._parent_retries = Gaps(), Retries("reach the proxy")
-        self._listed, self._parent_missing_since = -inf, inf
+        self._listed, self._parent_missing_since, self._asking_since = -inf, inf, inf
         self.state = MeshState(-inf, "", {}, [])
         self.failure = ""
         """Why the engine could not be read in the last round."""
@@ -109,6 +111,22 @@ class Mesh:
                 retries.succeeded()
                 changed.wait(RECHECK if has_event or self.state.is_starting else RENEWAL)
 
+    def hold_for_engine(self) -> None:
+        """Renew the hold if the engine's answer is late. Call it often, from another thread.
+
+        An engine that starts, or is overloaded, starts containers before it answers.
+        """
+        if self._now() > self._asking_since + LATE_ANSWER:  # I1
+            self._parent.renew_hold()
+
+    @contextmanager
+    def _asking(self) -> Iterator[None]:
+        self._asking_since = self._now()
+        try:
+            yield
+        finally:
+            self._asking_since = inf
+
     def sync(self, *, has_event: bool = False) -> None:
         """Read the engine, and tell the parent. Raises SyncError."""
         listed, self._listed = self._listed, -inf  # after a failure, events may have been lost
@@ -116,7 +134,8 @@ class Mesh:
             self._round(is_whole=False)  # also before a whole list, during which the hold runs out
         if self._now() >= listed + LIST_INTERVAL * (2 if has_event else 1):
             self._round(is_whole=True)
-            self._forget_images()
+            with self._asking():
+                self._forget_images()
             listed = self._now()
         self._listed = listed
 
@@ -131,8 +150,9 @@ class Mesh:
         ]
 
     def _round(self, *, is_whole: bool) -> None:
-        began, home = self._now(), self._home()
-        plan = self._plan(is_whole=is_whole)  # I1
+        with self._asking():  # I1
+            began, home = self._now(), self._home()
+            plan = self._plan(is_whole=is_whole)
         self._table = plan.table
         units = plan.units.items()
         proxies = {unit.proxy_id: plan.containers[id_].name for id_, unit in units if unit.name}

@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Final
@@ -71,6 +72,11 @@ class ParentLink:
             raise NoParent("the mesh's proxy has not started: read the sync's log") from error
         except OSError as error:
             raise NoParent(f"cannot reach the mesh's proxy in {self._data_dir}: {error}") from error
+
+    def renew_hold(self) -> None:
+        """Only renew the hold. Any thread may call this."""
+        with suppress(OSError):  # the next exchange reports it
+            control.renew_hold(self._data_dir)
 
     def _start(self) -> None:
         if self._child is not None or self._now() < self._started + START_PAUSE:
