@@ -15,9 +15,12 @@ from support.soak import SEED, cannot_run
 
 from containers import comparison, engine, image, packaged, patterns
 from containers.example import ExampleStory
+from containers.first_start import FirstStartStory
 from containers.generated import Generated
+from containers.host import HostStory
 from containers.labels import LabelsStory
 from containers.mesh import MeshStory, SecuredMeshStory
+from containers.never_open import NeverOpenStory
 from containers.outages import OutagesStory
 from containers.rebuilds import RebuildsStory
 from containers.secured import SecuredStory
@@ -26,6 +29,7 @@ from containers.setups import RemappedStory, SetupsStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
 from containers.two_hosts import TwoHostsStory
+from containers.upgrade import UpgradeStory
 
 FAILED = 1
 
@@ -40,6 +44,10 @@ STORIES = {
     "setups": SetupsStory,
     "remapped": RemappedStory,
     "two-hosts": TwoHostsStory,
+    "host": HostStory,
+    "never-open": NeverOpenStory,
+    "first-start": FirstStartStory,
+    "upgrade": UpgradeStory,
     "labels": LabelsStory,
 }
 COMPARISONS = ("generated", "servers")

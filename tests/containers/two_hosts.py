@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+from support.container_host import with_readable_files
 from support.namespaces import Namespace
 from support.processes import REPOSITORY
 
@@ -75,7 +77,8 @@ class TwoHostsStory(ExampleStory):
         self.accessor = self.create_token("sync.token", "-policy-name=sync")
         self.create_token("billing.token", "-service-identity=billing")
         agent = "-http-addr=unix://$PWD/sockets/socket.http -token-file=sync.token"
-        self.start("lictor sync proxy -data-dir=sync")
+        readable = shlex.join(with_readable_files(self.folder))
+        self.start(f"{readable} lictor sync proxy -data-dir=sync")
         self.start(f"lictor sync docker -mesh -data-dir=sync {agent}")
         flags = "-name=billing -port=8000 -close-port -upstream=shop:9000 -token-file=billing.token"
         other(self.start, f"lictor run {flags} -- {SERVE}")
@@ -97,8 +100,9 @@ class TwoHostsStory(ExampleStory):
         return run(*self._words(command), seconds=150)
 
     def start(self, command: str) -> None:
-        """Run it until the story ends."""
-        process = subprocess.Popen(self._words(f"exec {command}"), stdout=subprocess.DEVNULL)
+        """Run it until the story ends. Only an agent's log is too long to show."""
+        output = subprocess.DEVNULL if "lictor agent" in command else None
+        process = subprocess.Popen(self._words(f"exec {command}"), stdout=output)
         self.held.enter_context(process)
         self.held.callback(process.terminate)
 

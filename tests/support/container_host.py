@@ -38,6 +38,16 @@ mkdir -p {path} && mount --move {spare} {path} &&
 """Lets other users read ``path``, in a mount namespace, although they cannot enter its ancestor."""
 
 
+def with_readable_files(folder):
+    """The start of a command in whose own mounts the proxy's user can read Python and Lictor."""
+    script = ""
+    for path in {processes.REPOSITORY, Path(sys.base_prefix)}:
+        if closed := [each for each in path.parents if not each.stat().st_mode & 0o001]:
+            paths = {"path": path, "ancestor": closed[-1], "spare": tempfile.mkdtemp(dir=folder)}
+            script += EXPOSE.format(**{key: shlex.quote(str(it)) for key, it in paths.items()})
+    return ["unshare", "--mount", "sh", "-c", f'{script} exec "$@"', "sh"]
+
+
 class Container:
     """``labels`` lack their prefix. It is in no network, and the sync does not list it yet."""
 
@@ -159,17 +169,8 @@ class ContainerHost:
         self.parent = self.parent_process("data")
 
     def parent_process(self, data_dir):
-        script = ""
-        for path in {processes.REPOSITORY, Path(sys.base_prefix)}:
-            if closed := [each for each in path.parents if not each.stat().st_mode & 0o001]:
-                paths = {
-                    "path": path,
-                    "ancestor": closed[-1],
-                    "spare": tempfile.mkdtemp(dir=self.folder),
-                }
-                script += EXPOSE.format(**{key: shlex.quote(str(it)) for key, it in paths.items()})
         program = sys.executable, "-P", "-m", control.PARENT_MODULE, self.folder / data_dir
-        command = ["unshare", "--mount", "sh", "-c", f'{script} exec "$@"', "sh", *program]
+        command = [*with_readable_files(self.folder), *program]
         with (self.folder / "parent.log").open("ab") as log:
             return self.outside(subprocess.Popen, command, stdout=log, stderr=log)
 
