@@ -14,7 +14,7 @@ SERIAL = "--timeout 900 --cpu-times=20"
 PARALLEL = f"{SERIAL} --dist loadfile --no-loadscope-reorder"
 DATACENTERS = "-m soak.upgrade_datacenters"
 STACKS = "-m containers --own --only"
-TIMED_STORIES = "example labels"
+TIMED_STORIES = "example labels host never-open"
 """The container stories that bound how long a start or a restart takes."""
 NODE = "micromamba iptables iproute2 openssl curl root"
 MIGRATION = "-m soak.migration --dwell"
@@ -24,13 +24,13 @@ HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
 RELEASE_CHECK = [
     Part("tests-alone", 570, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL} -n 3"),
-    Part("compose-timed", 330, f"-m containers --only {TIMED_STORIES}", limit=2700),
+    Part("compose-timed", 480, f"-m containers --only {TIMED_STORIES}", limit=2700),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
     Part("worst-inputs", 410, "-m bench.worst_inputs", "package_python", limit=1800),
     Part("worst-wire", 205, "-m bench.worst_wire", "package_python"),
     Part("large-state", 190, "-m bench.large_state", "package_python", limit=1800),
     light("tests", 1395, f"{SUITE} fixed --pass=release {PARALLEL} -n 2"),
-    light("compose", 1030, f"-m containers --own --skip {TIMED_STORIES}", "root"),
+    light("compose", 1250, f"-m containers --own --skip {TIMED_STORIES}", "root"),
     # Its first run also fetches three versions of Debian, and Python.
     light("hosts", 480, "-m soak.hosts", "nspawn debootstrap micromamba root", limit=2700),
     light(
@@ -45,6 +45,13 @@ RELEASE_CHECK = [
     ),
     light(
         "own-host", 330, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
+    ),
+    light(
+        "docker-host",
+        420,
+        "-m soak.hosts.docker_mesh",
+        "nspawn debootstrap micromamba history root",
+        limit=2700,
     ),
     light(
         "platforms",
