@@ -12,6 +12,8 @@ import msgspec
 
 OUTBOUND_ONLY: Final = "lictor-outbound-only"
 """A key in the metadata of a proxy that accepts no connections. Mesh discovery leaves it out."""
+INBOUND_PORT: Final = "lictor_inbound_port"
+"""A key in the ``Config`` of a container's or a pod's proxy: its listener for undeclared ports."""
 READY_CHECK: Final = "Program is ready"
 """The name of the check to which ``lictor run`` reports its program's health."""
 OPEN_NOTE: Final = "Open around the mesh: "

@@ -106,6 +106,7 @@ ALLOWED_CALLS = {
     "connect/units/socket_maker.py": SOCKETS,
     "src/lictor/run/container/node.py": SOCKETS,
     "src/lictor/run/container/unit_network.py": {"asyncio.timeout"},
+    "src/lictor/sync/listener.py": {"socket.create_server", "socket.getaddrinfo"},
     "src/lictor/run/pod/network.py": SOCKETS | {"socket.create_server"},
     # a Unix socket that knows its caller, also for commands, which have no event loop
     "src/lictor/client/http/host_tokens.py": {"socket.socket"},

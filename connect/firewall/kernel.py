@@ -72,7 +72,11 @@ class Nftables:
         if library.nft_run_cmd_from_buffer(context, commands.encode()):
             output = library.nft_ctx_get_error_buffer(context).decode(errors="replace")
             raise FirewallError(explained(output))
-        return str(library.nft_ctx_get_output_buffer(context).decode(errors="replace"))
+        listing = library.nft_ctx_get_output_buffer(context).decode(errors="replace")
+        # The library keeps half a megabyte for each table, until a command fails.
+        library.nft_run_cmd_from_buffer(context, b"list")
+        library.nft_ctx_get_error_buffer(context)
+        return str(listing)
 
     def close(self) -> None:
         """Close :attr:`descriptor`."""

@@ -28,7 +28,6 @@ from .snapshot import (
 )
 
 NEIGHBORS: Final = "lictor_neighbors_json"
-INBOUND_PORT: Final = "lictor_inbound_port"
 IS_POD: Final = "lictor_pod"
 OWN_ADDRESSES: Final = "lictor_container_addresses"
 """The keys in the ``Config`` of a container's or a pod's proxy registration. The built-in proxy

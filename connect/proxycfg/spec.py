@@ -14,7 +14,7 @@ from lictor.connect.intentions.allow_label import AllowList
 
 from . import agent_responses as api
 from .agent_api import AgentFailure
-from .neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
+from .neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors
 from .settings import number, text
 from .snapshot import Address, Locality, OwnContainer
 
@@ -102,7 +102,7 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
 
 
 def _container(config: Mapping[str, Any]) -> OwnContainer:
-    port = int(number(config, INBOUND_PORT, 0))
+    port = int(number(config, records.INBOUND_PORT, 0))
     inbound = Address(host=ANY_ADDRESS, port=port, dual_stack=True) if 0 < port < 65536 else None
     return OwnContainer(inbound=inbound, addresses=tuple(text(config, OWN_ADDRESSES, "").split()))
 

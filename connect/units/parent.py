@@ -24,10 +24,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import lictor.process.structlog_import  # noqa: F401
+
+# isort: split
 import msgspec
 import structlog
 
-import lictor.process.structlog_import  # noqa: F401
 from lictor import __version__
 from lictor.connect.errors import ConnectError
 from lictor.connect.firewall import netlink

@@ -15,6 +15,7 @@ from lictor.process.terminal import echo
 from .api import connect
 from .dry_run import dry_run as preview
 from .health import Health
+from .listener import listening
 from .options import Options
 from .startup import started
 from .term import log
@@ -44,8 +45,6 @@ def run_kubernetes_sync(
         stack.enter_context(until_interrupted())
         api = connect(kubeconfig, now)
         if address:
-            from .listener import listening  # aiohttp is slow to load
-
             stack.enter_context(listening(*address, health))
         log.info("started", kubernetes=api.host, node=options.consul_node_name)
         run_sync(client, api, options, now=now, stop=threading.Event(), health=health)

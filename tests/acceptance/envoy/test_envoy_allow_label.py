@@ -13,7 +13,8 @@ from support.polling import wait_for
 from support.sidecars import TIMEOUT
 
 from lictor.connect.intentions.allow_label import CONFIG_KEY, LABEL
-from lictor.connect.proxycfg.neighbors import INBOUND_PORT, OWN_ADDRESSES
+from lictor.connect.proxycfg.neighbors import OWN_ADDRESSES
+from lictor.connect.records import INBOUND_PORT
 
 pytestmark = [
     pytest.mark.slow,

@@ -16,9 +16,9 @@ from support.namespaces import Namespace
 from support.polling import wait_for
 from support.sidecars import TIMEOUT
 
-from lictor.connect.proxycfg.neighbors import INBOUND_PORT, NEIGHBORS, OWN_ADDRESSES, Neighbors
+from lictor.connect.proxycfg.neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors
 from lictor.connect.proxycfg.snapshot import Neighbor
-from lictor.connect.records import CONTAINER_NAME
+from lictor.connect.records import CONTAINER_NAME, INBOUND_PORT
 from lictor.registry.doctor.containers import NOT_ADMITTED, NOT_LISTENING
 
 pytestmark = [

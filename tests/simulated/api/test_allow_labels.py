@@ -12,8 +12,7 @@ from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
 from lictor.connect.intentions.allow_label import CONFIG_KEY, LABEL
-from lictor.connect.proxycfg.neighbors import INBOUND_PORT
-from lictor.connect.records import CONTAINER_NAME, OUTBOUND_ONLY
+from lictor.connect.records import CONTAINER_NAME, INBOUND_PORT, OUTBOUND_ONLY
 from lictor.connect.units.labels import allowed_callers
 
 SUGGEST = "/v1/lictor/intentions/suggest"

@@ -7,8 +7,7 @@ from typing import Final
 
 from lictor.connect.intentions.allow_label import DECLARED_PORT
 from lictor.connect.intentions.match import DEFAULT_NS
-from lictor.connect.proxycfg.neighbors import INBOUND_PORT
-from lictor.connect.records import OUTBOUND_ONLY
+from lictor.connect.records import INBOUND_PORT, OUTBOUND_ONLY
 from lictor.registry.doctor.containers import AllowLabels, Refusal
 from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request

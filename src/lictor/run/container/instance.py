@@ -22,13 +22,13 @@ from lictor.connect.firewall.connections import (
 from lictor.connect.firewall.netlink import logged_ports
 from lictor.connect.intentions import allow_label
 from lictor.connect.proxycfg.neighbors import (
-    INBOUND_PORT,
     IS_POD,
     NEIGHBORS,
     OWN_ADDRESSES,
     Neighbors,
 )
 from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address
+from lictor.connect.records import INBOUND_PORT
 from lictor.connect.units.model import (
     DROPPED_UDP,
     OTHER_PORTS,

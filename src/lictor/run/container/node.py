@@ -12,9 +12,11 @@ import socket
 import sys
 from typing import Final
 
+import lictor.process.structlog_import  # noqa: F401
+
+# isort: split
 import structlog
 
-import lictor.process.structlog_import  # noqa: F401
 from lictor.connect.proxy.worker.units import serve
 from lictor.connect.proxycfg.shared_agent import SharedAgent
 from lictor.connect.sidecar.lifetime import stop_on_signal

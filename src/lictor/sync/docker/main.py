@@ -19,6 +19,7 @@ from lictor.client.http.settings import ConnectionSettings
 from lictor.process.signals import until_interrupted
 from lictor.process.terminal import echo
 from lictor.sync.errors import SyncError
+from lictor.sync.listener import listening
 from lictor.sync.startup import started
 from lictor.sync.term import Retries, log
 
@@ -73,8 +74,6 @@ def run_docker_sync(
             threading.Thread(target=_hold, args=(mesh, stop), name="hold", daemon=True).start()
         worker = new_worker(_await_token(connect, stop) if mesh else connect())
         if address:
-            from lictor.sync.listener import listening  # aiohttp is slow to load
-
             stack.enter_context(listening(*address, worker.health))
         log.info("started", docker=engine.address)
         worker.run(stop)
