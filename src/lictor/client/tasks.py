@@ -240,6 +240,8 @@ class TaskDriver:
             group.holder = weakref.ref(holder)
         try:
             opening = group.start(resource.open())
+            # It can fail after the caller was cancelled, and asyncio logs an unread exception.
+            opening.add_done_callback(lambda task: task.cancelled() or task.exception())
             await asyncio.wait([opening])
             if opening.cancelled():
                 raise ClientClosed("the client was closed")
