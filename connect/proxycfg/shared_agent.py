@@ -7,6 +7,7 @@ with the same token are sent once, and the watches that find no free connection 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -15,7 +16,7 @@ from typing import Final, Protocol, TypeAlias
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import shield
 
-from .agent_api import FORBIDDEN, GRACE, AgentRefusal, Credential, Query, Reply
+from .agent_api import FORBIDDEN, GRACE, AgentRefusal, AgentUnreachable, Credential, Query, Reply
 
 MIN_CONNECTIONS: Final = 8
 URGENT: Final = ("/v1/connect/intentions/", "/v1/health/", "/v1/lictor/health/")
@@ -77,6 +78,9 @@ class SharedAgent:
         self._economy: dict[bool, asyncio.Semaphore] = {}
         self._economy_ended = asyncio.Event()
         self._flights: dict[_Key, _Flight] = {}
+        self._is_down, self._changes = False, 0
+        self.on_outage: Callable[[AgentUnreachable | None], None] = lambda _: None
+        """Called when the agent stops answering, and with ``None`` when it answers again."""
 
     def economize(self) -> None:
         """Poll over a few connections, and leave the budget to another process of this proxy."""
@@ -128,8 +132,7 @@ class SharedAgent:
         if not self._economy and len(self._blocking) < self._max_blocking // (
             1 if is_urgent else 2
         ):
-            request = self._agent.request("GET", path, query, timeout=timeout, token=token)
-            blocking = asyncio.ensure_future(request)
+            blocking = asyncio.ensure_future(self._send(token, "GET", path, query, b"", timeout))
             self._blocking[blocking] = None
             try:
                 await asyncio.wait([blocking])
@@ -155,9 +158,27 @@ class SharedAgent:
     ) -> Reply:
         economy = self._economy.get(path.startswith(URGENT)) or nullcontext()
         async with client.share(path), economy, self._short:
-            return await self._agent.request(
-                method, path, query, body=body, timeout=GRACE, token=token
+            return await self._send(token, method, path, query, body, GRACE)
+
+    async def _send(
+        self, token: str, method: str, path: str, query: Query, body: bytes, timeout: float
+    ) -> Reply:
+        changes = self._changes
+        try:
+            reply = await self._agent.request(
+                method, path, query, body=body, timeout=timeout, token=token
             )
+        except (AgentUnreachable, AgentRefusal) as failure:
+            self._observe(changes, failure if isinstance(failure, AgentUnreachable) else None)
+            raise
+        self._observe(changes, None)
+        return reply
+
+    def _observe(self, changes: int, failure: AgentUnreachable | None) -> None:
+        """Ignore a request from before the last change: an agent that stops still answers some."""
+        if changes == self._changes and self._is_down != (failure is not None):
+            self._is_down, self._changes = not self._is_down, changes + 1
+            self.on_outage(failure)
 
 
 class ProxyAgent:

@@ -18,7 +18,16 @@ from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.projection import Projection, project
 
-from .agent_api import Agent, AgentFailure, Question, Reply, watch
+from .agent_api import (
+    FORBIDDEN,
+    Agent,
+    AgentFailure,
+    AgentRefusal,
+    AgentUnreachable,
+    Question,
+    Reply,
+    watch,
+)
 from .agent_responses import ServiceEntry
 from .instances import InstanceWatch
 
@@ -212,7 +221,8 @@ class WatchSet:
 
         def failed(failure: AgentFailure) -> None:
             before, self.failing[question] = self.failing.get(question), failure
-            if before is None:
+            is_denied = isinstance(failure, AgentRefusal) and failure.status == FORBIDDEN
+            if before is None or (is_denied and isinstance(before, AgentUnreachable)):
                 self._on_status(question, failure)
             if type(before) is not type(failure) or str(before) != str(failure):
                 self.changed.set()

@@ -19,6 +19,7 @@ MAX_DENIED_RETRY: Final = 10.0
 """Seconds between two attempts with a denied token, and so until a new permission is noticed."""
 MAX_CLEANUP_TIME: Final = 300.0
 """Seconds for which a release is retried. What is not released expires."""
+RETRIED: Final = "%s failed, and is retried: %s"
 
 
 def log(level: str, message: str, *arguments: object, exc_info: bool = False) -> None:
@@ -41,7 +42,7 @@ class Outage:
         """Count ``error``, and wait for the next attempt."""
         if type(error) not in self._kinds:
             self._kinds.add(type(error))
-            log("warning", "%s failed, and is retried: %s", self._what, error)
+            log("warning", RETRIED, self._what, error)
         if isinstance(error, PermissionDenied):
             yield from self._wait_for_token(at_most)
         else:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol, override
 from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import Flows
-from lictor.connect.proxycfg.agent_api import NOT_FOUND, Agent, AgentFailure, AgentRefusal
+from lictor.connect.proxycfg.agent_api import Agent
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import TCP, Snapshot
@@ -19,11 +19,12 @@ from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.node_proxy_workers import ServiceWorkers, WorkerPool
 from lictor.connect.sidecar.options import Plan
-from lictor.connect.sidecar.proxy import Proxy, log_agent_status
+from lictor.connect.sidecar.proxy import Proxy
 from lictor.connect.units.reach import Peer, awaited_hosts, local_peers, redirected_for
 from lictor.connect.units.rules import Redirected
 from lictor.runtime.interfaces import Runtime
 
+from .agent_log import ContainerFailures
 from .instance import ContainerInstance
 
 DRAIN_TIMEOUT: Final = 5.0
@@ -68,12 +69,6 @@ class DataPlane(Protocol):
         """Follow the node's containers; return the calls that it is ready for, if that is known."""
 
 
-def _log_status(what: str, failure: AgentFailure | None) -> None:
-    is_missing = isinstance(failure, AgentRefusal) and failure.status == NOT_FOUND
-    if not (is_missing and what.startswith("/v1/agent/service/")):  # its container has ended
-        log_agent_status(what, failure)
-
-
 class BuiltinPlane(Proxy):
     """A container's part of the workers in ``pool``, which get ``message`` and ``sockets``."""
 
@@ -102,7 +97,8 @@ class BuiltinPlane(Proxy):
         )
         start = self._workers.starter(message, [each.fileno() for each in sockets])
         logger = AccessLogger(around.runtime.clock, "")
-        super().__init__(around.agent, around.runtime, plan, start, logger, on_status=_log_status)
+        on_status = ContainerFailures().log
+        super().__init__(around.agent, around.runtime, plan, start, logger, on_status=on_status)
         self.supervisor.on_configured = around.on_change
         self.supervisor.max_backoff = MAX_RESTART_DELAY
 
