@@ -3,17 +3,19 @@
 import socket
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import msgspec
 import pytest
 from support.fake_docker import container
 
 from lictor.client.errors import BadConnectionSettings
+from lictor.connect.intentions import stopped_services
 from lictor.connect.intentions.gaps import ALL, Gap
 from lictor.connect.units import control
 from lictor.connect.units.control import Desired, Status
 from lictor.connect.units.model import Table
+from lictor.registry.config.validation import META_PAIRS, META_VALUE
 from lictor.sync.docker import mesh_report
 from lictor.sync.docker.containers import Config, Container, Details, Image, Listing
 from lictor.sync.docker.engine import Event
@@ -700,3 +702,78 @@ def test_root_in_a_container_or_a_unit_lacks_the_privileges(capabilities, suffic
 )
 def test_the_advice_for_a_missing_parent_fits_the_place(environment, is_in_container, cure):
     assert cure in advice(environment, is_in_container=is_in_container)
+
+
+def reported_as_stopped(host):
+    client = Mock()
+    MeshReport(client, host.mesh, float).send(AgentState({}, {}, ""), [])
+    return stopped_services.from_meta(client.http.put.call_args.kwargs["body"]["Meta"])
+
+
+@pytest.mark.parametrize(("project_names", "suffix"), [(False, ""), (True, "--shop")])
+def test_the_stopped_containers_that_would_be_units_are_reported(host, project_names, suffix):
+    host.stopped = [
+        app("seed-1", State="exited"),
+        app("job-1", TCP | {"service": "migrate"}, State="exited"),
+        app("foreign-1", project="blog", State="exited"),
+        app("ignored-1", TCP | {"ignore": "true"}, State="exited"),
+        app("invalid-1", TCP | {"service": "a b"}, State="exited"),
+    ]
+    host.restart_sync(project_names=project_names)
+    host.sync()
+    assert reported_as_stopped(host) == ([f"migrate{suffix}", f"seed{suffix}"], False)
+
+
+def test_a_stopped_container_of_a_project_with_its_own_lictor_is_not_reported(host):
+    sync = app("lictor-sync-1", {}, Command="sync docker -mesh -project=shop", State="exited")
+    host.apps, host.stopped = [], [sync, app("seed-1", State="exited")]
+    host.restart_sync(project="")
+    assert not host.sync().stopped
+
+
+def test_a_container_is_reported_as_stopped_in_the_round_that_ends_its_unit(host):
+    host.sync()
+    host.apps = []
+    host.emit("die", WEB)
+    assert host.sync(0.1).stopped == {"web"}
+    assert not host.sync(10).stopped  # it was removed
+
+
+def test_stopped_containers_are_listed_only_after_the_parent_has_answered_and_after_an_exit(host):
+    def lists():
+        return host.labelled.call_args_list.count(call("lictor.mesh"))
+
+    seed, host.has_parent = app("seed-1", State="exited"), False
+    host.labelled = Mock(wraps=host.labelled)
+    host.sync()
+    host.sync(10)
+    assert lists() == 0
+    host.has_parent = True
+    host.sync()
+    host.emit("die", app("plain-1", {}))
+    host.sync(60)
+    assert lists() == 1
+    host.stopped = [seed]
+    for _ in range(4):
+        host.emit("die", seed, **seed.labels)
+        host.sync(1)
+    assert (lists(), host.mesh.state.stopped) == (2, {"seed"})
+    host.sync(10)
+    host.stopped = []
+    host.emit("destroy", seed, **seed.labels)
+    assert not host.sync(10).stopped
+
+
+def test_a_failed_list_of_stopped_containers_is_repeated_and_opens_no_gap(host):
+    answers = Mock(side_effect=[EngineError(0, "timed out"), [app("seed-1", State="exited")]])
+    host.labelled = lambda label: answers() if label == "lictor.mesh" else []
+    assert host.sync().is_closed
+    assert host.sync(10).stopped == {"seed"}
+
+
+def test_a_list_of_stopped_containers_that_exceeds_the_metadata_is_cut():
+    meta = stopped_services.as_meta({f"{number:060}-a" for number in range(1000)})
+    assert len(meta) <= META_PAIRS
+    assert max(map(len, meta.values())) <= META_VALUE
+    names, is_cut = stopped_services.from_meta(meta)
+    assert (is_cut, {*map(len, names)}) == (True, {62})

@@ -8,11 +8,13 @@ import re
 
 import pytest
 from support.doctor_findings import SAFE, intend, put
+from support.simulated_acl import MANAGED
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
+from lictor.connect.intentions import stopped_services
 from lictor.connect.intentions.allow_label import CONFIG_KEY, LABEL
-from lictor.connect.records import CONTAINER_NAME, INBOUND_PORT, OUTBOUND_ONLY
+from lictor.connect.records import CONTAINER_NAME, DOCKER_MESH_SERVICE, INBOUND_PORT, OUTBOUND_ONLY
 from lictor.connect.units.labels import allowed_callers
 
 SUGGEST = "/v1/lictor/intentions/suggest"
@@ -139,3 +141,36 @@ async def test_a_suggestion_names_the_containers_and_jobs_that_made_no_call(clus
     assert "shop-web-1" not in notes
     suggestion = await cluster.get("s0", f"{SUGGEST}?force{query}")
     assert "migrate" in str(suggestion["Entries"] or suggestion["Labels"])
+
+
+async def report_stopped(cluster, names):
+    fields = {"Service": DOCKER_MESH_SERVICE, "Meta": stopped_services.as_meta(names)}
+    await put(cluster, "catalog/register", {"Node": "n", "Address": "::1", "Service": fields})
+
+
+@pytest.mark.parametrize("query", ["", "&labels"])
+@simulated(1, **SAFE)
+async def test_a_suggestion_names_the_stopped_containers_that_made_no_call(cluster, query):
+    await start(cluster, "db")
+    await report_stopped(cluster, {"seed", "migrate", "db"})
+    await seen(cluster, ("migrate", "db"))
+    notes = " ".join((await cluster.get("s0", f"{SUGGEST}?force{query}"))["Notes"])
+    assert re.findall(r"no allowed call from (\w+)", notes) == ["db", "seed"]
+    assert "too many" not in notes
+    await report_stopped(cluster, {f"{number:060}" for number in range(1000)})
+    assert "too many" in " ".join((await cluster.get("s0", f"{SUGGEST}?force{query}"))["Notes"])
+
+
+@simulated(1, **MANAGED)
+async def test_a_suggestion_names_no_stopped_service_that_the_token_may_not_read(cluster):
+    fields = {"Service": DOCKER_MESH_SERVICE, "Meta": stopped_services.as_meta({"seed", "secret"})}
+    body = {"Node": "n", "Address": "::1", "Service": fields}
+    await cluster.manage("PUT", "/v1/catalog/register", body)
+    rules = """
+        node_prefix "" { policy = "read" }
+        service_prefix "" { policy = "read" intentions = "read" }
+        service "secret" { policy = "deny" intentions = "read" }
+    """
+    token = await cluster.create_token(rules)
+    response = await cluster.response("s0", "GET", SUGGEST, b"", token=token)
+    assert (b"seed" in response.body, b"secret" in response.body) == (True, False)

@@ -14,9 +14,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import IngressGateway
+from lictor.connect.intentions import stopped_services
 from lictor.connect.intentions.flows import Pair
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, precedence
 from lictor.connect.intentions.plan import Rules
+from lictor.connect.records import DOCKER_MESH_SERVICE
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.compat.timestamps import rfc3339
@@ -107,7 +109,7 @@ def _suggest_entries(
     if not (seen or possible):
         risks.append(NO_CALLS)
     draft.close(denies=force or not risks)
-    notes = _notes(usage, seen, draft.notes)
+    notes = _notes(usage, seen, draft.notes, acl)
     return Suggestion(entries=tuple(draft.entries()), notes=notes, risks=tuple(risks))
 
 
@@ -137,7 +139,7 @@ def _suggest_labels(
     remarks += (_unseen(*pair) for pair in calls if pair not in seen and pair[1] in services)
     return Suggestion(
         entries=(),
-        notes=_notes(usage, seen, remarks),
+        notes=_notes(usage, seen, remarks, acl),
         risks=tuple(risks),
         labels=tuple(labels) if force or not risks else (),
     )
@@ -155,7 +157,9 @@ def _unseen(source: str, destination: str) -> str:
     return f"{source} => {destination} was not seen, but an upstream or a route leads there"
 
 
-def _notes(usage: Usage, seen: set[Pair], remarks: Sequence[str]) -> tuple[str, ...]:
+def _notes(
+    usage: Usage, seen: set[Pair], remarks: Sequence[str], acl: Authorizer
+) -> tuple[str, ...]:
     """The notes of every suggestion, around the ``remarks`` on this one."""
     period = "no flows are recorded for this period"
     if starts := [max(flow.first_seen, usage.since) for flow in usage.flows()]:
@@ -164,28 +168,33 @@ def _notes(usage: Usage, seen: set[Pair], remarks: Sequence[str]) -> tuple[str, 
     notes += (
         f"{name} keeps only the targets that were seen" for name in sorted({*_open_ended(usage)})
     )
-    return (*notes, *_silent_callers(usage, seen))
+    return (*notes, *_silent_callers(usage, seen, acl))
 
 
-def _silent_callers(usage: Usage, seen: set[Pair]) -> Iterator[str]:
-    """A note on each service that may make calls, but has none in ``seen``.
-
-    A job that has exited is not in the catalog, so only its earlier flows can tell of it.
-    """
+def _silent_callers(usage: Usage, seen: set[Pair], acl: Authorizer) -> Iterator[str]:
+    """A note on each service that may make calls, but has none in ``seen``."""
     callers = {source for source, _ in metered(seen)}
     containers: dict[str, set[str]] = defaultdict(set)
     for container in containers_in(usage.instances):
         containers[container.service].add(container.name)
-    for service in sorted(containers.keys() - callers):
+    stopped: set[str] = set()
+    for instance in metered(usage.instances):
+        if instance.service.name == DOCKER_MESH_SERVICE:
+            names, is_cut = stopped_services.from_meta(instance.service.meta or {})
+            stopped.update(name for name in metered(names) if acl.allows("service", name, "read"))
+            if is_cut:
+                yield f"{instance.node.name} has too many stopped containers to name them all"
+    earlier = {flow.source for flow in metered(usage.recorded) if flow.allowed}
+    for service in ordered((containers.keys() | (stopped - earlier)) - callers):
+        which = first_names(list(containers.get(service, ()))) or "a stopped container"
         yield (
-            f"no allowed call from {service} ({first_names(list(containers[service]))}) was seen; "
+            f"no allowed call from {service} ({which}) was seen; "
             "if it makes calls, as at its start, add them"
         )
-    earlier = {flow.source for flow in metered(usage.recorded) if flow.allowed}
     for service in sorted(earlier - callers - containers.keys()):
         yield f"{service} made calls only before this period; if it runs again, add them"
     if containers:
-        yield "a container that has exited is known only by its recorded calls; check your jobs"
+        yield "a removed container or ended pod is known only by its flows; check your jobs"
 
 
 def _open_ended(usage: Usage) -> Iterator[str]:

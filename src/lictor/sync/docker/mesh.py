@@ -24,10 +24,11 @@ from lictor.connect.units.labels import MESH
 from lictor.sync.errors import DeadSocket, EngineError, Problem, SyncError
 from lictor.sync.term import Retries
 
-from .containers import Container, Listing
+from .containers import Config, Container
 from .mesh_folder import Folder, Home
 from .mesh_gaps import Gaps, problems_of
-from .mesh_plan import SYNC_SERVICE, Plan, claimed_projects
+from .mesh_plan import SYNC_SERVICE, Plan, claimed_projects, service_of_stopped
+from .mesh_stopped import Stopped
 from .old_sidecars import OldSidecars, is_sidecar_of
 from .options import Options
 from .parent_link import NoParent, ParentLink
@@ -59,6 +60,8 @@ class MeshState(NamedTuple):
     """Whether the parent has yet to answer, or to close a unit, and there is no gap so far."""
     unserved: Set[str] = frozenset()
     """The proxy IDs of the containers whose calls the proxy does not carry."""
+    stopped: Set[str] = frozenset()
+    """The services of the stopped containers that would be units."""
 
 
 class Mesh:
@@ -85,6 +88,7 @@ class Mesh:
         self._home, self._token, self._now = home, token, now
         self._table, self._images = folder.table(), folder.images()
         self._images_in_use = len(self._images)
+        self._stopped = Stopped()
         self._claimed: Set[str] = frozenset()
         self._labelled_starts: Set[tuple[str, ...]] = frozenset()
         self._gaps, self._parent_retries = Gaps(), Retries("reach the proxy")
@@ -134,9 +138,12 @@ class Mesh:
             self._round(is_whole=False)  # also before a whole list, during which the hold runs out
         if self._now() >= listed + LIST_INTERVAL * (2 if has_event else 1):
             self._round(is_whole=True)
-            with self._asking():
-                self._forget_images()
             listed = self._now()
+        if self._needs_stopped():
+            began = self._now()
+            with self._asking(), suppress(EngineError):  # no port depends on it
+                self._read_stopped()
+            self._stopped.pause(began=began, now=self._now())
         self._listed = listed
 
     def dry_run(self) -> list[str]:
@@ -154,9 +161,11 @@ class Mesh:
             began, home = self._now(), self._home()
             plan = self._plan(is_whole=is_whole)
         self._table = plan.table
+        self._stopped.follow(plan)
         units = plan.units.items()
         proxies = {unit.proxy_id: plan.containers[id_].name for id_, unit in units if unit.name}
-        state = MeshState(began, home.owner, proxies, plan.problems, plan.gaps)
+        stopped = {*self._stopped.services.values()}
+        state = MeshState(began, home.owner, proxies, plan.problems, plan.gaps, stopped=stopped)
         try:
             status = self._parent.exchange(
                 self._desired(plan, home), is_in_container=home.is_container
@@ -215,7 +224,7 @@ class Mesh:
     def _plan(self, *, is_whole: bool) -> Plan:
         listing = self.tracker.listing(is_whole=is_whole)
         labelled = [each for each in listing.containers if MESH in each.own_labels]
-        self._read_images(listing, labelled)
+        self._read_images(labelled, listing.configs)
         starts = {(each.id, *each.endpoints) for each in labelled if each.project}
         if not self._options.project and starts and (is_whole or starts - self._labelled_starts):
             self._claimed = claimed_projects(self.tracker.engine.labelled(SYNC_SERVICE))
@@ -223,20 +232,41 @@ class Mesh:
         reported = {*self.state.problems}
         return Plan(listing, self._images, self._options, self._table, reported, self._claimed)
 
-    def _read_images(self, listing: Listing, labelled: Sequence[Container]) -> None:
+    def _read_images(self, labelled: Sequence[Container], configs: Mapping[str, Config]) -> None:
         """Learn the labels of new images."""
         engine = self.tracker.engine
         for container in labelled:
             if container.image_id not in self._images:
-                config = listing.configs.get(container.id)
+                config = configs.get(container.id)
                 with suppress(EngineError):  # its ports are closed all the same
                     image = engine.image(container.image_id)
                     image = image or (engine.image(config.image) if config else None)
                     self._images |= {container.image_id: image.labels} if image else {}
 
-    def _forget_images(self) -> None:
-        """Keep the labels of only those images that a container uses, even a stopped one."""
-        if len(self._images) > self._images_in_use:
-            used = {each.image_id for each in self.tracker.engine.labelled(MESH)}
-            self._images = {id_: labels for id_, labels in self._images.items() if id_ in used}
-            self._images_in_use = len(self._images)
+    def _needs_stopped(self) -> bool:
+        """Whether to list the stopped containers now. Closing ports comes first."""
+        if self.state.is_starting or self._parent_missing_since < inf:
+            return False
+        has_new_image = len(self._images) > self._images_in_use
+        has_changed = self._stopped.is_outdated or self.tracker.labelled_exit.is_set()
+        return (has_new_image or has_changed) and self._now() >= self._stopped.next_list
+
+    def _read_stopped(self) -> None:
+        """Learn the stopped containers' services, and forget the images that no container uses."""
+        engine, self._stopped.is_outdated = self.tracker.engine, True  # until the list has arrived
+        self.tracker.labelled_exit.clear()
+        labelled = engine.labelled(MESH)
+        stopped = [each for each in labelled if each.state not in {"running", "paused"}]
+        if not self._options.project and any(each.project for each in stopped):
+            self._claimed = claimed_projects(engine.labelled(SYNC_SERVICE))
+        self._read_images(stopped, {})
+        used = {each.image_id for each in labelled}
+        self._images = {id_: labels for id_, labels in self._images.items() if id_ in used}
+        self._images_in_use = len(self._images)
+        services = {}
+        for container in stopped:
+            image = self._images.get(container.image_id, {})
+            if service := service_of_stopped(container, image, self._options, self._claimed):
+                services[container.id] = service
+        self._stopped.services, self._stopped.is_outdated = services, False
+        self.state = self.state._replace(stopped={*services.values()})

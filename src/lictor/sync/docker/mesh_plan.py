@@ -221,6 +221,23 @@ class Plan:
         return Gap(container.name, labels.qualified(name, scope)[:80], cause)
 
 
+def service_of_stopped(
+    container: Container, image: Mapping[str, str], options: Options, claimed: Set[str]
+) -> str:
+    """The service that a labelled ``container`` would join if it ran; empty if none."""
+    created = mesh_labels.as_created(container, image)
+    is_foreign = created.project in claimed or not options.covers(created)
+    if is_foreign or container.shares_network or _is_ignored(container, image):
+        return ""
+    try:
+        name = mesh_labels.chosen_labels(container, image)["lictor.service"]
+        return labels.Request(
+            Port(0), {"service": labels.qualified(name, options.scope(created))}
+        ).name
+    except Unusable:
+        return ""
+
+
 def _is_ignored(container: Container, image: Mapping[str, str] | None) -> bool:
     is_chosen = image is not None and "lictor.ignore" not in image
     return is_chosen and bool(BOOLEANS.get(container.own_labels.get("lictor.ignore", "")))

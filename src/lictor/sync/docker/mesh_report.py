@@ -5,12 +5,13 @@ The proxy registers the instances, so traffic does not depend on the sync.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, Literal
 
 from lictor.client import AgentError, Client, PermissionDenied
 from lictor.client.core.registration import REGISTER
+from lictor.connect.intentions import stopped_services
 from lictor.connect.intentions.gaps import ALL, SYNC, Gap
 from lictor.connect.records import DOCKER_MESH_SERVICE
 from lictor.connect.units.labels import PUBLIC
@@ -34,22 +35,29 @@ class ProblemCheck:
 
     def __init__(self, service: str, title: str) -> None:
         self._service, self._title = service, title
-        self._sent = "", ""
+        self._sent: object = None
         self.id = ""
         """The ID under which the check was last registered."""
 
     def send(
-        self, client: Client, id_: str, problems: list[Problem], *, is_registered: bool
+        self,
+        client: Client,
+        id_: str,
+        problems: list[Problem],
+        *,
+        is_registered: bool,
+        meta: Mapping[str, str] | None = None,
     ) -> None:
-        """Renew the check, and register it if it has changed. Raises AgentError."""
+        """Renew the check, and register it if it or ``meta`` has changed. Raises AgentError."""
         texts = (f"{subject}: {reason}" for subject, reason in problems[:MAX_PROBLEMS])
         lines = "\n".join(" ".join(text.split()) for text in texts)
         health: Literal["warning", "passing"] = "warning" if lines else "passing"
-        sent = client.http.credentials.token(), lines
+        sent = client.http.credentials.token(), lines, meta
         if not is_registered or (id_, sent) != (self.id, self._sent):
             check = {"CheckID": id_, "Name": self._title, "TTL": f"{TTL:g}s"}
             check |= {"Status": health, "Notes": lines}  # an output reaches the catalog late
-            client.http.put(REGISTER, body={"ID": id_, "Name": self._service, "Check": check})
+            body = {"ID": id_, "Name": self._service, "Meta": meta or {}, "Check": check}
+            client.http.put(REGISTER, body=body)
             self.id, self._sent = id_, sent
         client.agent.update_check(id_, health, output=lines)
 
@@ -113,7 +121,7 @@ class MeshReport:
             if not self._failure():
                 for id_ in self._obsolete(agent, state):
                     self._client.agent.deregister(id_)
-            self._update_check(agent, state.owner, problems)
+            self._update_check(agent, state, problems)
         except PermissionDenied as error:
             problems.append(Problem(DOCKER_MESH_SERVICE, f"the agent refused: {error.body}"))
         return problems
@@ -129,7 +137,8 @@ class MeshReport:
         if first and (was_used or first.status == "critical"):
             yield DOCKER_MESH_SERVICE
 
-    def _update_check(self, agent: AgentState, owner: str, problems: list[Problem]) -> None:
-        """Send ``problems``. Until the engine has answered, the check's ID lacks ``owner``."""
-        id_ = f"{DOCKER_MESH_SERVICE}-{owner}".rstrip("-")
-        self._check.send(self._client, id_, problems, is_registered=id_ in agent.checks)
+    def _update_check(self, agent: AgentState, state: MeshState, problems: list[Problem]) -> None:
+        """Send ``problems``. Until the engine has answered, the check's ID lacks the owner."""
+        id_ = f"{DOCKER_MESH_SERVICE}-{state.owner}".rstrip("-")
+        meta = stopped_services.as_meta(state.stopped)
+        self._check.send(self._client, id_, problems, is_registered=id_ in agent.checks, meta=meta)

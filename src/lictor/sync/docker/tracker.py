@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from lictor.connect.units.labels import MESH
 from lictor.sync.errors import EngineError
 
 from .containers import Container, Details, Listing
@@ -44,6 +45,8 @@ class Tracker:
         self, engine: Engine, observer: Observer, connect: Callable[[], Engine], executor: Executor
     ) -> None:
         self.engine, self.changed = engine, threading.Event()
+        self.labelled_exit = threading.Event()
+        """Set when a container with the mesh's label has stopped or was removed."""
         self._observer, self._connect, self._executor = observer, connect, executor
         self._lock = threading.Lock()
         self._touched: dict[str, float] = {}
@@ -67,6 +70,8 @@ class Tracker:
         started = event.time_nano / 1e9 if event.action == "start" else 0.0
         with self._lock:
             self._touched[event.container] = max(started, self._touched.get(event.container, 0.0))
+        if event.action in {"die", "destroy"} and MESH in (event.actor.attributes or {}):
+            self.labelled_exit.set()
         self.changed.set()
 
     def listing(self, *, is_whole: bool) -> Listing:
