@@ -23,6 +23,7 @@ _PAYLOAD: Final = 9
 _GET_LINK, _GET_NAMESPACE_ID = 18, 90
 _LINK_NAME, _LINK_NAMESPACE, _NAMESPACE_ID, _NAMESPACE_FILE = 3, 37, 1, 3
 _LINK_GROUP, _RULESET_GROUP = 1 << 0, 1 << 6
+_DELETE_TABLE, _MAX_READS = 0xA02, 1024
 NO_NAMESPACE: Final = -1
 
 
@@ -119,8 +120,21 @@ def _subscription(protocol: int, groups: int) -> socket.socket:
 def discard_messages(subscription: socket.socket) -> None:
     """Empty a socket whose reader then looks at the whole state. So an overflow loses nothing."""
     with suppress(OSError):
-        for _ in range(1024):
+        for _ in range(_MAX_READS):
             subscription.recv(1)
+
+
+def may_have_lost_table(changes: socket.socket) -> bool:
+    """Empty a socket of :func:`ruleset_changes`; return False if no table was deleted."""
+    is_lost = False
+    try:
+        for _ in range(_MAX_READS):
+            is_lost |= any(kind == _DELETE_TABLE for kind, _ in _messages(changes.recv(65536)))
+    except BlockingIOError:
+        return is_lost
+    except OSError:  # an overflow has dropped messages
+        return True
+    return is_lost
 
 
 def route_locally(address: str) -> None:

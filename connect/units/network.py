@@ -161,8 +161,9 @@ class UnitNetwork:
 
     def repair(self) -> None:
         """Install the lasting table again, if a program of the unit has flushed the rules."""
-        netlink.discard_messages(self.changes)
-        if self.is_closed and self.obstacle != CLAIMED and LASTING not in _tables(self._firewall):
+        is_ours = self.is_closed and self.obstacle != CLAIMED
+        is_suspect = netlink.may_have_lost_table(self.changes) and is_ours
+        if is_suspect and LASTING not in _tables(self._firewall):
             self._firewall.run(rules.lasting_table(self._rules))
 
     def cut(self, ids: Container[bytes]) -> None:
