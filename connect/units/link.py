@@ -77,7 +77,9 @@ class Cut(Struct, frozen=True, tag=True):
 class Serving(Struct, frozen=True, tag=True):
     """To the parent: the units whose calls the proxy carries."""
 
-    processes: frozenset[Process]
+    processes: frozenset[Process] = frozenset()
+    registered: frozenset[Process] = frozenset()
+    """The units that the agent knows, so that their Envoys can start."""
 
 
 Message: TypeAlias = Opened | Node | Redirect | Cut | Serving

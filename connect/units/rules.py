@@ -212,6 +212,8 @@ def _answers(rules: UnitRules) -> list[str]:
     return [
         # a neighbor's proxy retries while this unit's proxy is starting
         f"ct mark {MESH_DSCP} {_REFUSAL} drop",
+        # a DNS query is repeated, and not refused, while the parent restarts
+        "oif lo icmp type destination-unreachable ct status dnat drop",
         # two redirected calls from one port clash, so the kernel changes the source of one
         "ct status dnat accept",
         # a call that the proxy makes for a neighbor never reaches a listener of the proxy itself

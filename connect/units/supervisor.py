@@ -72,6 +72,7 @@ class Supervisor:
         self._envoys: dict[Process, _Child] = {}
         self._token_error = ""
         self._serving: frozenset[Process] = frozenset()
+        self._registered: frozenset[Process] = frozenset()
 
     @property
     def serving(self) -> set[Process]:
@@ -121,9 +122,7 @@ class Supervisor:
                 self._tell_proxy(self._link, served, desired)
             except OSError as error:
                 self._kill_proxy(f"takes no message: {error}")
-        with_envoy = {process for process, each in served.items() if each.unit.needs_envoy}
-        for process in with_envoy | self._envoys.keys():
-            self._keep_envoy(process, desired.agent_socket, is_needed=process in with_envoy)
+        self._keep_envoys(desired.agent_socket)
 
     def stop(self) -> None:
         """Let the children end. The kernel kills those that outlast this process."""
@@ -188,7 +187,9 @@ class Supervisor:
             return
         self._heard_at = self._now()
         if isinstance(message, link.Serving):
-            self._serving, self._proxy.failure = message.processes, ""
+            self._serving, self._registered = message.processes, message.registered
+            self._proxy.failure = ""
+            self._keep_envoys(*self._proxy.arguments)
         elif isinstance(message, link.Redirect | link.Cut) and message.process in self._networks:
             self._change_network(self._networks[message.process], message)
 
@@ -215,6 +216,12 @@ class Supervisor:
 
     # -- Envoys ------------------------------------------------------------------------------------
 
+    def _keep_envoys(self, agent_socket: str) -> None:
+        networks = self._networks.items()
+        needed = {key for key, each in networks if each.dns is not None and each.unit.needs_envoy}
+        for process in needed | self._envoys.keys():
+            self._keep_envoy(process, agent_socket, is_needed=process in needed)
+
     def _keep_envoy(self, process: Process, agent_socket: str, *, is_needed: bool) -> None:
         envoy, name = self._envoys.setdefault(process, _Child()), str(process.pid)
         arguments = (self._networks[process].unit.proxy_id, agent_socket) if is_needed else ()
@@ -227,7 +234,7 @@ class Supervisor:
         elif not is_needed:
             self._children.remove_envoy_folder(name)
             del self._envoys[process]
-        elif self._now() >= envoy.started_at + ENVOY_PAUSE:
+        elif process in self._registered and self._now() >= envoy.started_at + ENVOY_PAUSE:
             network = self._networks[process]
             envoy.started_at, envoy.arguments = self._now(), arguments
             try:

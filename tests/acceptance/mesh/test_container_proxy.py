@@ -266,6 +266,12 @@ def test_ports_stay_closed_through_a_flush_and_every_kill(host, shop):
         host.syncing.clear()
         host.stop_parent(signal.SIGKILL)
         assert not greeting(web, db.address, timeout=0.5)
+        with web.inside(socket.socket, type=socket.SOCK_DGRAM) as resolver:
+            resolver.settimeout(0.5)
+            resolver.connect((NAME_SERVER, 53))
+            resolver.send(DNSRecord.question("db").pack())
+            with pytest.raises(TimeoutError):  # a refusal would fail the lookup at once
+                resolver.recv(512)
         host.start_parent()
         wait_for("the proxy, without the sync", lambda: greeting(web, db.address, timeout=2))
 

@@ -25,7 +25,7 @@ log = structlog.get_logger("proxy")
 
 
 def log_outages(watches: SharedAgent) -> None:
-    """Log the outages that ``watches`` sees, and no heartbeat that they fail. Idempotent."""
+    """Log the outages that ``watches`` sees, and no heartbeat that they fail."""
     watches.on_outage = _log_outage
     CLIENT_LOG.addFilter(_is_no_outage)
 

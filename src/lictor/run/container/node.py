@@ -31,6 +31,7 @@ from lictor.run.agent import AgentLink, socket_address
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 
+from .agent_log import log_outages
 from .data_planes import DRAIN_TIMEOUT, BuiltinPlane
 from .service import ContainerService, Shared
 
@@ -57,6 +58,7 @@ class NodeProxy:
         size = min(os.process_cpu_count() or 1, MAX_WORKERS)
         self._pool = WorkerPool(size, grace=DRAIN_TIMEOUT, serve=serve, active=1)
         watches = SharedAgent(agent.http, runtime.clock, AGENT_CONNECTIONS)
+        log_outages(watches)
         self._shared = Shared(runtime, agent, watches, self._pool, self._send, self._on_change)
         self._services: dict[Process, ContainerService] = {}
         self._tasks: dict[asyncio.Task[None], ContainerService] = {}
@@ -140,7 +142,7 @@ class NodeProxy:
 
     async def _refresh(self) -> None:
         """Refresh the services that have changed or are starting, and report those that serve."""
-        clock, reported, report_at = self._clock, link.Serving(frozenset()), 0.0
+        clock, reported, report_at = self._clock, link.Serving(), 0.0
         while True:
             self._changed.clear()
             stale, self._stale, now = self._stale, set(), clock.now()
@@ -151,7 +153,10 @@ class NodeProxy:
             unsettled = {each for each in protocols if each.plane and not each.plane.is_settled}
             for service in (stale & protocols.keys()) | unsettled:
                 service.refresh(peers)
-            serving = link.Serving(frozenset(each.process for each in protocols if protocols[each]))
+            serving = link.Serving(
+                processes=frozenset(each.process for each in protocols if protocols[each]),
+                registered=frozenset(each.process for each in protocols if each.plane),
+            )
             if serving != reported or now >= report_at:
                 reported, report_at = serving, now + link.REPORT_INTERVAL
                 self._send(serving)

@@ -27,7 +27,6 @@ from lictor.run.agent import AgentLink
 from lictor.runtime.http_client import CONNECTOR_OPTIONS
 from lictor.runtime.interfaces import Runtime
 
-from .agent_log import log_outages
 from .data_planes import BuiltinPlane, DataPlane, EnvoyPlane, Surroundings
 from .instance import ContainerInstance
 from .resolver import Resolver
@@ -187,7 +186,6 @@ class ContainerService:
 
     def _new_plane(self, instance: ContainerInstance, runtime: Runtime) -> DataPlane:
         shared = self._shared
-        log_outages(shared.watches)
         agent = ProxyAgent(shared.watches, ServiceToken("", "", shared.agent.http.credential))
         around = Surroundings(agent, runtime, instance, partial(shared.on_change, self))
         if self.unit.needs_envoy:
