@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.intentions import allow_label
 from lictor.registry.compat import durations
 from lictor.registry.compat.durations import InvalidDuration
@@ -28,7 +29,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _OWN_META: Final = ("external-source", "external-docker-", "external-k8s-", "lictor-")
 
 
-class Unusable(Exception):
+class Unusable(ConnectError):
     """A container cannot be registered, for the reason in the message."""
 
 

@@ -12,6 +12,7 @@ from collections import defaultdict
 from enum import IntEnum
 from typing import Final
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.firewall.connections import SOCK_DIAG
 
 MAX_BATCH: Final = 32
@@ -38,7 +39,7 @@ ARGUMENTS: Final = {
 """The family, the type and the protocol of each kind."""
 
 
-class NoSocket(OSError):
+class NoSocket(OSError, ConnectError):
     """The maker is gone or slow, or a process has too many open files."""
 
 
