@@ -118,7 +118,7 @@ class Namespace:
             for what, each in calls.items():
                 results = [next(answers) for _ in each]
                 good = [it for it in results if isinstance(it, dict)]
-                facts = frozenset({Fact.MESH_CALLER, *[Fact.ENVOY_OR_IPV6] * ("envoy" in what)})
+                facts = frozenset({Fact.WITHIN_MESH, *[Fact.ENVOY_OR_IPV6] * ("envoy" in what)})
                 outcomes = {
                     it if it not in good else f"{names[it['host']]} at {it['port']}"
                     for it in results
