@@ -74,13 +74,21 @@ class TwoNodes(ContainerHost):
 
     def exchange(self, desired):
         if self.other is not None:
-            control.exchange(
-                self.folder / "other",
-                replace(desired, units=desired.units[:1], owner="other", outside=everyone(desired)),
-            )
+            alone = replace(desired.table, places=(), members=())
+            first = replace(desired, units=desired.units[:1], table=alone, owner="other")
+            control.exchange(self.folder / "other", replace(first, outside=everyone(desired)))
         return super().exchange(
             replace(desired, units=desired.units[1:], outside=everyone(desired))
         )
+
+
+def address_for(host, server):
+    """Another host knows a service only by its virtual address."""
+    if not isinstance(host, TwoNodes):
+        return server.address
+    path = f"/v1/catalog/connect/{server.name}"
+    (instance,) = wait_for("the catalog", partial(host.agent.get, path))
+    return instance["ServiceTaggedAddresses"]["consul-virtual"]["Address"]
 
 
 def everyone(desired):
@@ -106,8 +114,9 @@ def containers(stack, host):
         process = stack.enter_context(server.inside(subprocess.Popen, command))
         stack.callback(process.kill)
         host.announce(server)
-        wait_for("a way through", partial(caller.inside, answers, 80, server.address), seconds=60)
-        ways[protocol] = Way(side, server.address, caller.inside)
+        address = address_for(host, server)
+        wait_for("a way through", partial(caller.inside, answers, 80, address), seconds=60)
+        ways[protocol] = Way(side, address, caller.inside)
     return ways
 
 
