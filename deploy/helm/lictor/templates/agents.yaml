@@ -29,6 +29,7 @@ spec:
     spec:
       {{- include "lictor.pod" . | nindent 6 }}
       {{- include "lictor.user" 60087 | nindent 6 }}
+        seLinuxOptions: {type: spc_t} # SELinux keeps other containers from the node's folders
       serviceAccountName: lictor-agent
       tolerations:
         - operator: Exists

@@ -328,6 +328,8 @@ def _containers(image: str, text: str, settings: Unit) -> list[Object]:
 
     # SYS_PTRACE makes seccomp allow pidfd_getfd, which ends Envoy's denied connections
     sidecar = container(names.SIDECAR, shared.USER, ["SYS_PTRACE"] if settings.needs_envoy else [])
+    # SELinux keeps a container of the usual type from the agent's socket
+    sidecar["securityContext"]["seLinuxOptions"] = {"type": "spc_t"}
     ready = {"httpGet": {"path": "/ready", "port": PROBE_PORT}}
     sidecar |= {
         "restartPolicy": "Always",
