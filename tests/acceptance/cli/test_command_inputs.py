@@ -227,6 +227,7 @@ SERVING = [
     "connect inject -image=lictor BAD",
     "sync pods -node=n -name=\x1b",
     "sync docker -host-address=\x1b",
+    "sync proxy -data-dir=BAD \x1b",
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
     "operator rotate management-token -env-file=BAD",
     "init BAD -server=\x1b",
