@@ -55,7 +55,7 @@ class Upstreams:
         for target in targets:
             if is_outage or await self._may_call(target):
                 return ""
-        return f"an intention or the label lictor.allow denies {self._service} => {targets[0]}"
+        return f"the intentions or the label lictor.allow deny {self._service} => {targets[0]}"
 
     async def _may_call(self, target: str) -> bool:
         """False only if every call is known to be denied."""
