@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import re
 import signal
+import ssl
 import subprocess
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +21,8 @@ import pytest
 import structlog
 from hypothesis import settings
 from structlog.dev import ConsoleRenderer, plain_traceback
+
+from lictor.runtime.tls_context import IsolatedSocket
 
 pytest.register_assert_rewrite("support")
 
@@ -45,6 +48,8 @@ for _number in (signal.SIGHUP, signal.SIGQUIT):
     if signal.getsignal(_number) is signal.SIG_IGN:
         signal.signal(_number, lambda *_: None)
 
+# Tests hold a TLS connection while a proxy refuses others, whose errors must not reach it.
+ssl.SSLContext.sslsocket_class = IsolatedSocket
 
 # The default renderer highlights the source and variables of a traceback, which takes seconds.
 if hasattr(ConsoleRenderer, "get_active"):  # not in the lowest version of structlog

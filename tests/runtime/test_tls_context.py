@@ -1,8 +1,10 @@
 """Real handshakes: an intermediate CA is a trust anchor everywhere, and for its own leaves only."""
 
+import socket
 import ssl
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from operator import methodcaller
 
 import pytest
 import trustme
@@ -182,3 +184,29 @@ def test_a_rotation_between_intermediates_connects_both_and_ends_trust_in_the_ol
     pruned = sidecar(new, new, chain=link)
     assert verifies(rotated.client, pruned.server)
     assert not verifies(behind.client, pruned.server)
+
+
+def connected_sockets(stack):
+    """Both ends of a TLS connection, which never block and have nothing left to read."""
+    client = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=False)
+    contexts, ends = (client, peer(ssl.PROTOCOL_TLS_SERVER, OURS)), []
+    for context, plain in zip(contexts, socket.socketpair(), strict=True):
+        plain.settimeout(0)
+        end = context.wrap_socket(plain, context is not client, do_handshake_on_connect=False)
+        ends.append(stack.enter_context(end))
+    for end in ends * 3:
+        with suppress(ssl.SSLWantReadError):
+            end.recv(1)
+    return ends
+
+
+@pytest.mark.parametrize("use", [methodcaller("sendall", b"x"), methodcaller("recv", 1)])
+def test_a_broken_connection_fails_no_other_of_its_thread(use, monkeypatch):
+    monkeypatch.setattr(ssl.SSLContext, "sslsocket_class", ssl.SSLSocket)  # as outside the tests
+    with ExitStack() as stack:
+        (healthy, _), (broken, gone) = connected_sockets(stack), connected_sockets(stack)
+        gone.close()
+        with pytest.raises(ConnectionError):
+            use(broken)
+        with pytest.raises(ssl.SSLWantReadError):
+            healthy.recv(1)

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import os
 import ssl
-from contextlib import ExitStack
+from collections.abc import Buffer, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import lru_cache
-from typing import Final
+from typing import Final, override
 
 VERIFY_FLAGS: Final = ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VERIFY_X509_TRUSTED_FIRST
 """Every trusted certificate is a trust anchor, self-signed or not, as in Go's ``crypto/x509``.
@@ -20,6 +21,35 @@ extension, which is what a plain ``openssl req -x509`` makes.
 
 HTTP1: Final = ("http/1.1",)
 """The ALPN protocols of an HTTP/1.1 client or server."""
+
+
+class IsolatedSocket(ssl.SSLSocket):
+    """A TLS socket whose failure does not fail the next TLS connection that its thread uses.
+
+    After a failed write, CPython leaves the error in the thread's OpenSSL queue (gh-148594). A read
+    of any other connection then raises that error instead of waiting.
+    """
+
+    @override
+    def send(self, data: Buffer, flags: int = 0) -> int:
+        with _clearing_errors():
+            return super().send(data, flags)
+
+    @override
+    def read(self, len: int = 1024, buffer: Buffer | None = None) -> bytes:
+        with _clearing_errors():  # it may write an alert
+            return super().read(len, buffer)
+
+
+@contextmanager
+def _clearing_errors() -> Iterator[None]:
+    try:
+        yield
+    except ConnectionError:
+        # ssl has no call that empties the queue, but it does so for each new connection
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+        raise
 
 
 def new_context(
@@ -35,6 +65,7 @@ def new_context(
     With ``verify`` the peer must present a trusted certificate. Only a client checks host names.
     """
     context = kind(side)
+    context.sslsocket_class = IsolatedSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_COMPRESSION
     if side == ssl.PROTOCOL_TLS_SERVER:
