@@ -252,7 +252,7 @@ class OwnContainer(Part, frozen=True):
     """The listener to which the kernel redirects the mesh's calls to all but the declared port."""
     addresses: tuple[str, ...] = ()
     listening: tuple[str, ...] = ()
-    """Those of ``addresses`` at which the program listens on its declared port."""
+    """The ``addresses`` at which the program listens on its declared port."""
     local_peers: dict[str, LocalPeer] = msgspec.field(default_factory=dict)
     """The neighbors that the same node proxy serves, by proxy ID."""
     awaited: tuple[str, ...] = ()

@@ -219,7 +219,7 @@ class NodeProxy:
         self._registrations = Registrations(client, runtime.clock, plan.filter)
         self._services: dict[str, _Service] = {}
         self._tasks: dict[asyncio.Task[None], _Service] = {}
-        """Also of the services that are draining."""
+        """The task of each service, also while the service drains."""
         self._removals = TaskSet()
         self._is_serving = False
         self._failing: dict[str, str] = {}

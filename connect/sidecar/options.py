@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from lictor.client.http.settings import ConnectionSettings
+from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ProxySpec
 
@@ -63,6 +64,21 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether to take over from a running process of this proxy."""
     detach: bool = False
     linger_timeout: float = LINGER_TIMEOUT
+
+    @classmethod
+    def embedded(cls, proxy_id: str, *, workers: int, drain_timeout: float) -> Plan:
+        """The plan of a container's or a pod's proxy, which has no command line."""
+        return cls(
+            proxy=proxy_id,
+            workers=workers,
+            admin=None,
+            fail_closed_after=None,
+            credential_grace=CREDENTIAL_GRACE,
+            drain_timeout=drain_timeout,
+            access_log="",
+            log_level="info",
+            log_json=False,
+        )
 
 
 class NodePlan(msgspec.Struct, frozen=True, kw_only=True):

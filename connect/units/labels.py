@@ -20,7 +20,7 @@ ALLOW: Final = allow_label.LABEL
 BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
 META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 MAX_NUMBER: Final = 65535
-"""Of a port, and of a weight."""
+"""The highest port, and the highest weight."""
 _LABEL: Final = re.compile(
     r"lictor\.(?:([0-9]+)\.)?"
     r"(service|port|tags|meta\..+|check(?:\.(?:interval|timeout|tls-skip-verify))?)"

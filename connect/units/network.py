@@ -87,7 +87,7 @@ class UnitNetwork:
         self.earlier: list[InetSocket] = []
         """The connections from before the ports closed, which may go on: U3."""
         self._unknown: list[InetSocket] = []
-        """Those whose callers are not in the mesh, so far."""
+        """The earlier connections whose callers are not in the mesh, so far."""
         self._decide_at = 0.0
         self._has_guard = False
         self._bound = ExitStack()

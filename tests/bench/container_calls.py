@@ -37,7 +37,7 @@ class Row(NamedTuple):
     name: str
     protocol: str
     rate: Callable[..., float]
-    """Of calls or megabytes a second, for a port, a number of seconds and a host."""
+    """Measures calls or megabytes a second, for a port, a number of seconds and a host."""
     target: float | None
 
 

@@ -46,7 +46,7 @@ GONE = Table(places=(Place("front", HERE, 80, "db", ""),))
 
 
 def snapshot(table, *listed, protocol="tcp", **changes):
-    """That of ``web``, whose catalog has the proxy IDs ``listed`` for ``db``."""
+    """The snapshot of ``web``, whose catalog has the proxy IDs ``listed`` for ``db``."""
     endpoints = tuple(
         Endpoint(host="10.9.9.9", port=1, identity="", service_id=id_) for id_ in listed
     )

@@ -48,7 +48,7 @@ class Considered(msgspec.Struct, frozen=True, rename="pascal"):
 
     @property
     def outcome(self) -> str:
-        """Its effect on the decision. A label can shadow it too."""
+        """The rule's effect on the decision. A label can shadow the rule too."""
         if self.decides:
             return "decides"
         return "shadowed" if self.applies else "does not match"

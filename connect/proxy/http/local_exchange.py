@@ -29,7 +29,7 @@ HOLD_INTERVAL: Final = 0.05
 
 
 class LocalExchange(Exchange):
-    """For a route that has ``callee_of``. Its other endpoints are served as usual."""
+    """An exchange on a route that has ``callee_of``. Other endpoints are served as usual."""
 
     _callee: Callee | None = None
     """Set while the attempt takes one hop."""

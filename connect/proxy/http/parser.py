@@ -85,7 +85,7 @@ class RequestHead(msgspec.Struct, frozen=True):
     upgrade: str = ""
     """The requested upgrade protocol in lower case; empty if none."""
     irregularity: Irregularity | None = None
-    """If set, no permission or route may decide on it."""
+    """What is irregular about the request. No permission or route may decide on such a request."""
 
     @property
     def persistent(self) -> bool:

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxycfg.agent_api import Agent
-from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import TCP, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
@@ -84,16 +83,8 @@ class BuiltinPlane(Proxy):
         self._published: Snapshot | None = None
         self._has_changed = False
         self._redirected: Redirected | None = None
-        plan = Plan(
-            proxy=around.instance.proxy_id,
-            workers=pool.active,
-            admin=None,
-            fail_closed_after=None,
-            credential_grace=CREDENTIAL_GRACE,
-            drain_timeout=DRAIN_TIMEOUT,
-            access_log="",
-            log_level="info",
-            log_json=False,
+        plan = Plan.embedded(
+            around.instance.proxy_id, workers=pool.active, drain_timeout=DRAIN_TIMEOUT
         )
         start = self._workers.starter(message, [each.fileno() for each in sockets])
         logger = AccessLogger(around.runtime.clock, "")
@@ -162,7 +153,7 @@ class EnvoyPlane:
     def __init__(self, around: Surroundings) -> None:
         self._around, runtime = around, around.runtime
         self._known_at: dict[str, float] = {}
-        """From when Envoy knows each neighbor's address."""
+        """The time from which Envoy knows each neighbor's address."""
         self._is_waiting = True
         self.feed = ConfigWatcher(
             around.agent,

@@ -52,7 +52,7 @@ MAX_DROPPED: Final = 16
 
 
 def listening_addresses(listeners: Sequence[InetSocket], addresses: Sequence[str]) -> list[str]:
-    """Those of a unit's ``addresses`` at which one of ``listeners`` takes calls."""
+    """The ``addresses`` of a unit at which one of ``listeners`` takes calls."""
 
     def takes(listener: InetSocket, address: str) -> bool:
         if not ip_address(listener.host).is_unspecified:

@@ -62,7 +62,7 @@ class NodeProxy:
         self._shared = Shared(runtime, agent, watches, self._pool, self._send, self._on_change)
         self._services: dict[Process, ContainerService] = {}
         self._tasks: dict[asyncio.Task[None], ContainerService] = {}
-        """Also of the services that are draining."""
+        """The task of each service, also while the service drains."""
         self._listed_at: dict[str, float] = {}
         """When the sync first listed each member of the mesh, by proxy ID."""
         self._stale: set[ContainerService] = set()

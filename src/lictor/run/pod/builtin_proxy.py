@@ -16,7 +16,6 @@ from lictor.connect.firewall.connections import (
 from lictor.connect.proxy.handover import Borrow
 from lictor.connect.proxy.io.sockets import address_of
 from lictor.connect.proxy.parent.supervisor import Process
-from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.handover.worker_sockets import WorkerSockets
@@ -64,17 +63,7 @@ class BuiltinProxy(Proxy):
         }
         self._workers = Workers(1, grace=DRAIN_TIMEOUT)
         self._lender = WorkerSockets(1, self._lend)
-        plan = Plan(
-            proxy=proxy_id,
-            workers=1,
-            admin=None,
-            fail_closed_after=None,
-            credential_grace=CREDENTIAL_GRACE,
-            drain_timeout=DRAIN_TIMEOUT,
-            access_log="",
-            log_level="info",
-            log_json=False,
-        )
+        plan = Plan.embedded(proxy_id, workers=1, drain_timeout=DRAIN_TIMEOUT)
         logger = AccessLogger(runtime.clock, "")
         super().__init__(agent.http, runtime, plan, self._start, logger, on_status=log_agent_status)
 

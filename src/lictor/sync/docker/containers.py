@@ -180,7 +180,7 @@ class Config(_Object, frozen=True):
 class _State(_Object, frozen=True):
     started_at: datetime
     pid: int = 0
-    """In the host's PID namespace; 0 unless the container runs."""
+    """The PID in the host's namespace; 0 unless the container runs."""
 
 
 class _Mount(_Object, frozen=True):
@@ -232,9 +232,9 @@ class Listing(NamedTuple):
 
     containers: list[Container]
     configs: Mapping[str, Config]
-    """Only with ``-registrator``, and for the mesh."""
+    """The configuration of each container. It is read only for ``-registrator`` and the mesh."""
     stopping: set[str]
     errors: Mapping[str, str]
     """Why a container could not be inspected."""
     pids: Mapping[str, int] = MappingProxyType({})
-    """Only for the mesh."""
+    """The PID of each container. It is read only for the mesh."""

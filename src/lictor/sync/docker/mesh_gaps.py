@@ -23,7 +23,7 @@ class Gaps:
 
     def __init__(self) -> None:
         self._open_since: dict[tuple[str, ...], float] = {}
-        """By the container's ID and endpoints, so that each start has its own time."""
+        """Since when each container is open. The key has its endpoints, which a start changes."""
 
     def of(
         self, plan: Plan, status: Status, has_sidecar: Callable[[Container], bool], *, now: float

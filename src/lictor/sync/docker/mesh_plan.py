@@ -60,7 +60,7 @@ class Plan:
         self._listing, self._options = listing, options
         self.containers = {each.id: each for each in listing.containers}
         self.units: dict[str, Unit] = {}
-        """By container ID."""
+        """The units, by container ID."""
         self.outside: list[Container] = []
         self.foreign: list[Container] = []
         """The labelled containers that are left to another Lictor."""

@@ -20,7 +20,7 @@ class Stopped:
     def __init__(self) -> None:
         self._running: Mapping[str, str] = {}
         self.services: Mapping[str, str] = {}
-        """By container ID."""
+        """The service of each stopped container, by container ID."""
         self.is_outdated = True
         self.next_list = -inf
         """The earliest time for another list."""
