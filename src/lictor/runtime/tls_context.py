@@ -47,7 +47,7 @@ def _clearing_errors() -> Iterator[None]:
         yield
     except ConnectionError:
         # ssl has no call that empties the queue, but it does so for each new connection
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context = new_context(ssl.PROTOCOL_TLS_SERVER)
         context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
         raise
 
