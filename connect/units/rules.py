@@ -187,10 +187,9 @@ def _closed_ports(rules: UnitRules, *, logs_udp: bool) -> list[str]:
     log = f"meta l4proto udp limit rate 20/second log group {UDP_LOG_GROUP} snaplen 64"
     return [
         "iif lo accept",
-        # most packets need none of the rules about the start of a connection
-        *(f"{listener} {_TRANSFER} accept" for listener in listeners),
         # a probe never completes, so that nothing has to accept it, and no queue can fill
         *([f"{probe} {_TRANSFER} drop", f"{probe} accept"] if _probes(unit) else []),
+        _transfers(rules.earlier, "dport"),
         *(f"{protocol} dport {port} accept" for port, protocol in _public(unit)),
         *_from_host(unit, "saddr", "dport"),
         *(f"{each} {call} ct mark set {MESH_DSCP}" for each in listeners for call in mesh_calls),
@@ -210,6 +209,7 @@ def _closed_ports(rules: UnitRules, *, logs_udp: bool) -> list[str]:
 def _answers(rules: UnitRules) -> list[str]:
     """Stop what the unit sends over its earlier connections, and the answers that would mislead."""
     return [
+        _transfers(rules.earlier, "sport"),
         # a neighbor's proxy retries while this unit's proxy is starting
         f"ct mark {MESH_DSCP} {_REFUSAL} drop",
         # a DNS query is repeated, and not refused, while the parent restarts
@@ -223,6 +223,12 @@ def _answers(rules: UnitRules) -> list[str]:
         *_from_host(rules.unit, "daddr", "sport"),
         *_earlier_connections(rules.earlier, "daddr", "sport"),
     ]
+
+
+def _transfers(earlier: Earlier, port: str) -> str:
+    """Spare most packets the other rules, which have decided at the start of their connection."""
+    others = f"tcp {port} != {_set_of(earlier.ports)} " if earlier.ports else ""
+    return f"{others}{_TRANSFER} accept"
 
 
 def _earlier_connections(earlier: Earlier, address: str, port: str) -> list[str]:
