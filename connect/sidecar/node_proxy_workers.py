@@ -43,12 +43,20 @@ class WorkerPool:
             self._running.pop(number)[1].close()
         if number not in self._running:
             self._running[number] = self._workers.fork(
-                number, lambda fd: self._serve(socket.socket(fileno=fd), number, self.size)
+                number,
+                lambda fd: self._serve(socket.socket(fileno=fd), number, self.size),
+                kind=socket.SOCK_SEQPACKET,
             )
         child, control = self._running[number]
         control.settimeout(0.0)
         socket.send_fds(control, [message], fds)
         return child
+
+    def notify(self, number: int, message: bytes) -> None:
+        """Send ``message`` to worker ``number``, unless that has ended or does not read."""
+        if number in self._running:
+            with suppress(BlockingIOError, ConnectionError):
+                self._running[number][1].send(message)
 
     def cpu_time(self) -> float:
         """The seconds of CPU time that the running processes have used."""

@@ -165,10 +165,15 @@ class Workers:
         return child, transport
 
     def fork(
-        self, number: int, run: Callable[[int], None], keep: int | None = None
+        self,
+        number: int,
+        run: Callable[[int], None],
+        keep: int | None = None,
+        *,
+        kind: int = socket.SOCK_STREAM,
     ) -> tuple[Child, socket.socket]:
         """Call ``run`` in a new process with one end of a socket pair; return the other end."""
-        ours, theirs = socket.socketpair()
+        ours, theirs = socket.socketpair(type=kind)
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         try:
             if not (pid := os.fork()):

@@ -9,13 +9,14 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Sequence
 from typing import override
+from weakref import WeakSet
 
 from lictor.connect.firewall.sources import PROBE_DSCP
 from lictor.connect.proxycfg.snapshot import Address
 
 from . import sockets
 from .epoll import EpollTimer
-from .interfaces import Listening, Socket
+from .interfaces import READ, Listening, Ready, Socket
 from .nested import NestedIO, Scheduler
 from .resolver import HostResolver
 from .supply import SocketSupply
@@ -39,6 +40,9 @@ class UnitIO(NestedIO):
         self._listeners = {
             _place(sockets.address_of(each.getsockname())): each for each in listeners
         }
+        self._copies: WeakSet[Listening | Socket] = WeakSet()
+        """The copies of ``listeners``. Every worker has one, and they share their queue."""
+        self._is_accepting = True
         self.ipv6 = any(listener.family == socket.AF_INET6 for listener in listeners)
         self._new_socket, self._names = supply.tcp, HostResolver(look_up)
 
@@ -73,7 +77,20 @@ class UnitIO(NestedIO):
             return super().listen(address, shared=shared)
         listener = given.dup()
         listener.settimeout(0.0)
+        self._copies.add(listener)
         return listener
+
+    @override
+    def watch(self, one: Socket | Listening, ready: Ready, mask: int) -> None:
+        super().watch(one, ready, mask if self._is_accepting or one not in self._copies else 0)
+
+    def set_accepting(self, is_accepting: bool) -> None:  # noqa: FBT001 - the value that is set
+        """Take new connections at the unit's listeners, or leave them to the other workers."""
+        if is_accepting != self._is_accepting:
+            self._is_accepting = is_accepting
+            for listener in self._copies:
+                if self._watched.get(listener.fileno()) is listener:
+                    self.change(listener, READ if is_accepting else 0)
 
     def start_probe(self, address: Address) -> Socket:
         """Begin a connection that a neighbor's kernel answers, and no program sees."""

@@ -57,11 +57,11 @@ class NodeWorker:
             return
         if not flags & socket.MSG_CTRUNC:
             with suppress(OSError):  # too many files: the parent sees the socket close, and retries
-                self._add(message, fds)
+                self._on_message(message, fds)
         for fd in fds:
             os.close(fd)
 
-    def _add(self, message: bytes, fds: list[int]) -> None:
+    def _on_message(self, message: bytes, fds: list[int]) -> None:
         """Start a service; remove from ``fds`` what it now owns."""
         loop = NestedIO()
         shared = map_shared_memory(fds[2], self._number, self._size) if fds[2:] else None

@@ -2,13 +2,14 @@
 
 The message that adds a unit is the address of the unit's name server. Its descriptors are the
 unit's IPC socket, its socket supply, its listeners, and shared memory if there are several workers.
+The messages ``ACCEPT`` and ``STAND_BY`` say whether the process takes new connections.
 """
 
 from __future__ import annotations
 
 import socket
 from functools import partial
-from typing import override
+from typing import Final, cast, override
 
 from lictor.connect.proxy.io.epoll import map_shared_memory
 from lictor.connect.proxy.io.name_lookup import look_up_at
@@ -20,6 +21,9 @@ from lictor.connect.proxy.tcp.worker_state import WorkerState
 from .main import Worker
 from .node import NodeWorker
 
+ACCEPT: Final = b"accept"
+STAND_BY: Final = b"stand by"
+
 
 class UnitsWorker(NodeWorker):
     """Worker ``number`` of at most ``size``. A call between two of its units takes one hop."""
@@ -27,15 +31,24 @@ class UnitsWorker(NodeWorker):
     def __init__(self, control: socket.socket, number: int, size: int) -> None:
         super().__init__(control, number, size)
         self._states: dict[str, WorkerState] = {}
+        self._is_accepting = True
 
     @override
-    def _add(self, message: bytes, fds: list[int]) -> None:
+    def _on_message(self, message: bytes, fds: list[int]) -> None:
+        if message in {ACCEPT, STAND_BY}:
+            self._is_accepting = message == ACCEPT
+        else:
+            self._add_unit(message.decode(), fds)
+        for loop in self._services:
+            cast("UnitIO", loop).set_accepting(self._is_accepting)
+
+    def _add_unit(self, name_server: str, fds: list[int]) -> None:
         memory = fds[-1:] if self._size > 1 else []
         shared = map_shared_memory(memory[0], self._number, self._size) if memory else None
         link, channel, *listeners = (socket.socket(fileno=fd) for fd in fds if fd not in memory)
         fds[:] = memory
         supply = SocketSupply(channel)
-        look_up = partial(look_up_at, message.decode(), partial(supply.take, Kind.UDP))
+        look_up = partial(look_up_at, name_server, partial(supply.take, Kind.UDP))
         loop = UnitIO(self._scheduler, supply, listeners, look_up)
         worker = Worker(loop, loop.inherited(link.detach()), shared, local_workers=self._states)
         worker.state.network_paths = NetworkPaths(loop, loop.start_probe)

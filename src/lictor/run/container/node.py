@@ -17,7 +17,7 @@ import lictor.process.structlog_import  # noqa: F401
 # isort: split
 import structlog
 
-from lictor.connect.proxy.worker.units import serve
+from lictor.connect.proxy.worker.units import ACCEPT, STAND_BY, serve
 from lictor.connect.proxycfg.shared_agent import SharedAgent
 from lictor.connect.sidecar.lifetime import stop_on_signal
 from lictor.connect.sidecar.node_proxy_workers import WorkerPool
@@ -31,6 +31,7 @@ from lictor.run.agent import AgentLink, socket_address
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 
+from . import load
 from .agent_log import log_outages
 from .data_planes import DRAIN_TIMEOUT, BuiltinPlane
 from .service import ContainerService, Shared
@@ -39,9 +40,8 @@ AGENT_CONNECTIONS: Final = 2048
 """Half of what an agent allows its own host. Further watches poll."""
 IDLE_CONNECTIONS: Final = 32
 MAX_WORKERS: Final = 16
-BUSY_SHARE: Final = 0.75
 LOAD_INTERVAL: Final = 1.0
-"""Another worker starts once the workers use this share of a core each, for this many seconds."""
+"""Seconds over which the workers' load is measured."""
 STARTING_INTERVAL: Final = 0.05
 """Seconds between two looks at the containers that are starting, or wait for one."""
 LEAVE_TIMEOUT: Final = 2.0
@@ -165,17 +165,29 @@ class NodeProxy:
             await clock.wait(self._changed, until=until)
 
     async def _follow_load(self) -> None:
-        """Add a worker while all are busy. It gets new connections, and those that exist stay."""
-        clock, pool = self._clock, self._pool
-        while pool.active < pool.size:
-            began, used = clock.now(), pool.cpu_time()
+        """Let as many workers take new connections as the load needs. Open connections stay."""
+        clock, pool, accepting = self._clock, self._pool, 1
+        while True:
+            began, used, idle = clock.now(), pool.cpu_time(), load.idle_time()
             await clock.sleep(LOAD_INTERVAL)
-            if pool.cpu_time() - used > BUSY_SHARE * pool.active * (clock.now() - began):
-                pool.active += 1
-                log.info("worker added", workers=pool.active)
-                for service in self._services.values():
-                    if isinstance(service.plane, BuiltinPlane):
-                        service.plane.supervisor.add_worker()
+            seconds = clock.now() - began
+            wanted = load.workers_for(
+                accepting,
+                used_cores=(pool.cpu_time() - used) / seconds,
+                idle_cores=(load.idle_time() - idle) / seconds,
+            )
+            accepting = min(wanted, pool.size)
+            if accepting > pool.active:
+                self._add_worker()
+            for number in range(1, pool.active):  # each time, since a worker may be a replacement
+                pool.notify(number, ACCEPT if number < accepting else STAND_BY)
+
+    def _add_worker(self) -> None:
+        self._pool.active += 1
+        log.info("worker added", workers=self._pool.active)
+        for service in self._services.values():
+            if isinstance(service.plane, BuiltinPlane):
+                service.plane.supervisor.add_worker()
 
 
 def main(parent_descriptor: str, agent_socket: str) -> None:
