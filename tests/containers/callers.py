@@ -85,7 +85,7 @@ class Dialer(Caller):
         self.first("dialed")
 
     def expect_no_connection(self) -> int:
-        """It still dials, and has never got in. Return the number of its attempts."""
+        """Check that the neighbor still dials and has never got in; return its attempts."""
         self.first("dialed", time.time())
         entries = self.times("connected")
         expect(not entries, f"no connection, and not {len(entries)} from {entries[:1]} on")

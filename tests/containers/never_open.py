@@ -106,7 +106,7 @@ class NeverOpenStory(ExampleStory):
         expect(all(pauses[it] <= limits[it] for it in limits), f"within {limits}: {pauses}")
 
     def start_unlabelled(self, dialer: Dialer) -> None:
-        """These calls also show that the neighbor gets in wherever it can."""
+        """Time the hold on an unlabelled container, which the neighbor must reach."""
         with self.steps("an unlabelled container is reached"):
             docker("rm", "--force", REDIS)
             began = time.time()
