@@ -1,19 +1,20 @@
-"""The names on which the Helm chart, an injected pod and the sync agree."""
+"""The names on which the Helm chart, the webhook and the nodes agree."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from lictor.connect.records import POD_INIT_CONTAINER
+
+INIT: Final = POD_INIT_CONTAINER
+"""The init container that the webhook adds. Its last argument is the pod's settings, as JSON."""
 RULES: Final = "lictor-rules"
 SIDECAR: Final = "lictor-sidecar"
-"""``RULES`` and ``SIDECAR`` name the two init containers that are added to a pod.
-
-The last argument of each container is the sidecar's settings, as JSON.
-"""
+"""The init container of a pod with a sidecar of 0.6.0, which has the same last argument."""
 UID_META: Final = "pod-uid"
-"""The metadata key with a pod's UID in a sidecar's login, used to find the tokens of ended pods."""
+"""The metadata key with a pod's UID in a login, used to find the tokens of ended pods."""
 LABEL: Final = "lictor-mesh"
-"""The label by which the sync selects the injected pods."""
+"""The label by which the sync selects the pods of the mesh."""
 AUTH_METHOD: Final = "pods"
 AUDIENCE: Final = "lictor"
 TOKEN_FOLDER: Final = "/run/login"  # noqa: S105 - a name
