@@ -66,6 +66,16 @@ class Backend(NamedTuple):
     port: int
 
 
+class MeshAddresses(msgspec.Struct, frozen=True, rename="pascal"):
+    """The addresses that mean one service of the mesh to a transparent proxy."""
+
+    service: str
+    addresses: tuple[str, ...] = ()
+    """IP addresses, sorted. A call to any of them is a call to the service."""
+    ports: tuple[int, ...] = ()
+    """The ports of a ``Destination`` with host names, whose addresses only DNS knows."""
+
+
 def go_name(field: str) -> str:
     """The Go spelling of a snake_case name: ``service_id`` is ``ServiceID``."""
     return "".join(_ACRONYMS.get(word) or word[:1].upper() + word[1:] for word in field.split("_"))
