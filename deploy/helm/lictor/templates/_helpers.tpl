@@ -10,12 +10,21 @@
 {{/* What all pods have. Service links would set variables such as LICTOR_PORT. */}}
 {{- define "lictor.pod" -}}
 enableServiceLinks: false
-nodeSelector: {kubernetes.io/os: linux}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ quote . }}
   {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Where a pod runs, and with what priority. The argument is a component's values, such as .Values.agents. */}}
+{{- define "lictor.placement" -}}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") (default dict .nodeSelector) | toJson }}
+{{- range $key, $value := pick . "tolerations" "affinity" "priorityClassName" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -72,7 +81,7 @@ readinessProbe:
 {{- $name := index . 1 -}}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: {{ $name }}}
+metadata: {name: {{ $name }}, namespace: {{ quote (index . 0).Release.Namespace }}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -16,6 +16,7 @@ authMethod:
   MaxTokenTTL: 1h0m0s
   Config:
     Audiences: [lictor]
+    NodeServiceAccount: {{ .Release.Namespace }}/lictor-proxy
 bindingRules:
   - BindName: ${serviceaccount.name}--${serviceaccount.namespace}
     Selector: serviceaccount.namespace not matches "--|-sidecar-proxy$"
@@ -24,7 +25,10 @@ bindingRules:
     Selector: serviceaccount.namespace == {{ quote $namespace }} and serviceaccount.name == {{ quote $name }}
   {{- end }}
 tokens:
-  lictor-pod-mesh: service "lictor-pod-mesh" { policy = "write" }
+  lictor-pod-mesh: |
+    service "lictor-pod-mesh" { policy = "write" }
+    service_prefix "" { policy = "read" }
+    node_prefix "" { policy = "read" }
   {{- if .Values.sync.enabled }}
   lictor-catalog-sync: |
     node "k8s-sync" { policy = "write" }
@@ -38,7 +42,7 @@ tokens:
 {{- $settings := include "lictor.setup" . | fromYaml | toJson }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: lictor-admin}
+metadata: {name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
 data:
   setup.json: {{ quote $settings }}
 ---
@@ -52,7 +56,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: lictor-admin}
+metadata: {name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
@@ -64,7 +68,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: lictor-admin}
+metadata: {name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: lictor-admin}
 subjects:
   - {kind: ServiceAccount, name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
@@ -77,7 +81,7 @@ kind: ClusterRole
 metadata: {name: lictor-reviewer}
 rules:
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
-  - {apiGroups: [""], resources: [serviceaccounts], verbs: [get]}
+  - {apiGroups: [""], resources: [serviceaccounts, pods], verbs: [get]}
 ---
 # Kubernetes fills this Secret.
 apiVersion: v1
@@ -85,11 +89,12 @@ kind: Secret
 type: kubernetes.io/service-account-token
 metadata:
   name: lictor-reviewer
+  namespace: {{ quote .Release.Namespace }}
   annotations: {kubernetes.io/service-account.name: lictor-reviewer}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: lictor-admin}
+metadata: {name: lictor-admin, namespace: {{ quote .Release.Namespace }}}
 spec:
   strategy: {type: Recreate}
   selector:
@@ -97,10 +102,10 @@ spec:
   template:
     metadata:
       labels: {{ include "lictor.labels" "admin" }}
-      annotations:
-        lictor/files: {{ sha256sum $settings | quote }}
+      annotations: {{ merge (dict "lictor/files" (sha256sum $settings)) (default dict .Values.admin.podAnnotations) | toJson }}
     spec:
       {{- include "lictor.pod" . | nindent 6 }}
+      {{- include "lictor.placement" .Values.admin | nindent 6 }}
       {{- include "lictor.user" 60087 | nindent 6 }}
       serviceAccountName: lictor-admin
       containers:

@@ -9,13 +9,13 @@
 {{- $files := dict "server.sh" (.Files.Get "files/server.sh") "chart.json" (toJson $config) "values.json" (toJson (default dict .Values.servers.config)) }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: lictor-server}
+metadata: {name: lictor-server, namespace: {{ quote .Release.Namespace }}}
 data: {{- toYaml $files | nindent 2 }}
 ---
 # The servers join each other by this name, before any is ready.
 apiVersion: v1
 kind: Service
-metadata: {name: lictor-server}
+metadata: {name: lictor-server, namespace: {{ quote .Release.Namespace }}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -27,6 +27,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: lictor
+  namespace: {{ quote .Release.Namespace }}
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   type: {{ .Values.service.type }}
@@ -38,7 +39,7 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata: {name: lictor-server}
+metadata: {name: lictor-server, namespace: {{ quote .Release.Namespace }}}
 spec:
   maxUnavailable: 1
   selector:
@@ -46,7 +47,7 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: lictor-server}
+metadata: {name: lictor-server, namespace: {{ quote .Release.Namespace }}}
 spec:
   serviceName: lictor-server
   replicas: {{ .Values.servers.count }}
@@ -56,22 +57,12 @@ spec:
   template:
     metadata:
       labels: {{ include "lictor.labels" "server" }}
-      annotations:
-        lictor/files: {{ toJson $files | sha256sum | quote }}
+      annotations: {{ merge (dict "lictor/files" (toJson $files | sha256sum)) (default dict .Values.servers.podAnnotations) | toJson }}
     spec:
       {{- include "lictor.pod" . | nindent 6 }}
+      {{- include "lictor.placement" (merge (deepCopy .Values.servers) (include "lictor.serversApart" . | fromYaml)) | nindent 6 }}
       {{- include "lictor.user" 60087 | nindent 6 }}
       automountServiceAccountToken: false
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: {{ . }}
-                labelSelector:
-                  matchLabels: {{ include "lictor.labels" "server" }}
-            {{- end }}
       containers:
         - name: server
           {{- include "lictor.container" . | nindent 10 }}

@@ -11,13 +11,13 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: lictor-catalog-sync}
+metadata: {name: lictor-catalog-sync, namespace: {{ quote .Release.Namespace }}}
 rules:
   - {apiGroups: [""], resources: [services], verbs: [create, patch, delete]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: lictor-catalog-sync}
+metadata: {name: lictor-catalog-sync, namespace: {{ quote .Release.Namespace }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: lictor-catalog-sync}
 subjects:
   - {kind: ServiceAccount, name: lictor-catalog-sync, namespace: {{ quote .Release.Namespace }}}
@@ -25,7 +25,7 @@ subjects:
 # The Services that the sync creates are aliases for names under "consul", which CoreDNS can forward to this Service.
 apiVersion: v1
 kind: Service
-metadata: {name: lictor-dns}
+metadata: {name: lictor-dns, namespace: {{ quote .Release.Namespace }}}
 spec:
   selector: {{ include "lictor.labels" "server" }}
   ports:
@@ -34,7 +34,7 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: lictor-catalog-sync}
+metadata: {name: lictor-catalog-sync, namespace: {{ quote .Release.Namespace }}}
 spec:
   replicas: 2 # one works, and the other waits for its lock
   selector:
@@ -42,8 +42,10 @@ spec:
   template:
     metadata:
       labels: {{ include "lictor.labels" "catalog-sync" }}
+      annotations: {{ toJson (default dict .Values.sync.podAnnotations) }}
     spec:
       {{- include "lictor.pod" . | nindent 6 }}
+      {{- include "lictor.placement" .Values.sync | nindent 6 }}
       {{- include "lictor.user" 60087 | nindent 6 }}
       serviceAccountName: lictor-catalog-sync
       containers:
