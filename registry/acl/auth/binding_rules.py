@@ -68,6 +68,8 @@ class Identity(NamedTuple):
     selectable: Claims | KubernetesClaims
     variables: Mapping[str, str]
     """Values that can be interpolated into a bind name."""
+    confirmed_meta: Mapping[str, str] | None = None
+    """What the token's description has in place of the login's ``Meta``, if that was verified."""
 
 
 class Bindings(NamedTuple):

@@ -24,6 +24,13 @@ class Forbidden(Refused):
     """The server answered 403. Its administrator can grant the permission."""
 
 
+class Missing(Refused):
+    """The server answered 404."""
+
+
+_ERRORS: Final[dict[int, type[Refused]]] = {403: Forbidden, 404: Missing}
+
+
 class HTTPClient(Protocol):
     """Fetches JSON documents for the leader."""
 
@@ -59,7 +66,7 @@ class RealHTTPClient:
                 json=body,
             ) as response:
                 if not 200 <= response.status < 300:
-                    kind = Forbidden if response.status == 403 else Refused
+                    kind = _ERRORS.get(response.status, Refused)
                     raise RequestFailed(f"{response.status} {response.reason}")
                 content = await read_body(response, MAX_BYTES)
             return msgspec.json.decode(content)

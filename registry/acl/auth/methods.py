@@ -20,6 +20,8 @@ from lictor.registry.compat.error_text import problem_list
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import AuthMethod
 
+from .pod_login import LABEL, SUBDOMAIN
+
 
 class JWTSettings(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Configuration of a ``jwt`` auth method. Leeways are nanoseconds; negative means none."""
@@ -80,6 +82,10 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True, rename="pasc
     """Required. The token with which Lictor asks the API server to review a login."""
     audiences: tuple[str, ...] = ()
     """A token must be issued for one of these. Default: for the API server itself."""
+    node_service_account: str = ""
+    """The account of the node proxies, as ``NAMESPACE/NAME``. Its token logs in only for a pod of
+    its own node, which ``Meta`` names. Default: no account does.
+    """
 
     # a repr ends up in tracebacks and logs
     @override
@@ -197,6 +203,10 @@ def _kubernetes_problems(settings: KubernetesSettings) -> Iterator[str]:
         yield "Config.CACert is not a certificate in PEM"
     if not settings.service_account_jwt:
         yield "Config.ServiceAccountJWT is required"
+    namespace, _, name = settings.node_service_account.partition("/")
+    is_account = LABEL.fullmatch(namespace) and SUBDOMAIN.fullmatch(name)
+    if settings.node_service_account and not is_account:
+        yield "Config.NodeServiceAccount must be NAMESPACE/NAME, such as lictor/lictor-proxy"
 
 
 def public_key(text: str) -> PublicKey | None:

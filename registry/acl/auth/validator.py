@@ -18,9 +18,10 @@ from lictor.runtime.interfaces import Clock
 
 from . import jwt
 from .binding_rules import Identity, KubernetesClaims, ServiceAccount
-from .http_client import TIMEOUT, Forbidden, HTTPClient
+from .http_client import TIMEOUT, Forbidden, HTTPClient, Missing
 from .jwks import KeyCache, Provider
 from .methods import JWTSettings, KubernetesSettings, PublicKey, public_key, settings_of
+from .pod_login import ClaimedPod, claimed_pod, confirmed_account, member, node_of
 
 MAX_TOKEN_LENGTH: Final = 64 * 1024
 """Characters in a bearer token."""
@@ -55,8 +56,10 @@ class LoginValidator:
         """Both by auth method, while it has logins in progress."""
         self._turn = asyncio.Lock()
 
-    async def prove(self, method: AuthMethod, proof: str) -> Identity:
+    async def prove(self, method: AuthMethod, proof: str, meta: Mapping[str, str]) -> Identity:
         """Verify the bearer token ``proof`` with ``method`` and return its identity.
+
+        With the token of a Kubernetes node, that is the identity of the pod that ``meta`` names.
 
         Raises:
             Refused: it is not valid, or the provider is unreachable.
@@ -70,7 +73,7 @@ class LoginValidator:
         self._pending[name] += 1
         try:
             if isinstance(settings, KubernetesSettings):
-                return await self._review_in_turn(name, settings, proof)
+                return await self._review_in_turn(name, settings, proof, meta)
             await self._verify(signed, settings)
         finally:
             self._pending[name] -= 1
@@ -104,13 +107,13 @@ class LoginValidator:
         return self._caches[provider].candidates(key_id)
 
     async def _review_in_turn(
-        self, name: str, settings: KubernetesSettings, proof: str
+        self, name: str, settings: KubernetesSettings, proof: str, meta: Mapping[str, str]
     ) -> Identity:
         until = self._clock.now() + TIMEOUT
         async with self._reviews.setdefault(name, asyncio.Semaphore(MAX_REVIEWS)):
             if self._clock.now() >= until:
                 raise Overloaded(BUSY)
-            return await self._service_account(settings, proof)
+            return await self._service_account(settings, proof, meta)
 
     async def _ask(
         self, settings: KubernetesSettings, path: str, *, needs: str, body: Any = None
@@ -122,7 +125,9 @@ class LoginValidator:
             message = f"the account of Config.ServiceAccountJWT must be allowed to {needs}: {error}"
             raise Refused(message) from error
 
-    async def _service_account(self, settings: KubernetesSettings, proof: str) -> Identity:
+    async def _service_account(
+        self, settings: KubernetesSettings, proof: str, meta: Mapping[str, str]
+    ) -> Identity:
         """Look up the service account of ``proof`` at the Kubernetes API server."""
         audiences = {"audiences": settings.audiences} if settings.audiences else {}
         review = await self._ask(
@@ -135,7 +140,7 @@ class LoginValidator:
                 "spec": {"token": proof, **audiences},
             },
         )
-        status = _member(review, "status")
+        status = member(review, "status")
         if status.get("error") or status.get("authenticated") is not True:
             message = f"Kubernetes rejected the token: {status.get('error') or 'not authenticated'}"
             raise PermissionDenied(message)
@@ -143,37 +148,53 @@ class LoginValidator:
         confirmed = status["audiences"] if isinstance(status.get("audiences"), list) else []
         if audiences and not any(each in confirmed for each in settings.audiences):
             raise PermissionDenied("Kubernetes accepted the token, but not for Config.Audiences")
-        user = _member(status, "user")
+        user = member(status, "user")
         parts = ACCOUNT.fullmatch(str(user.get("username")))
         if parts is None:
             raise PermissionDenied(
                 "Kubernetes accepted the token, but not as that of a service account"
             )
         namespace, name = parts.groups()
-        account = await self._ask(
-            settings,
-            f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}",
-            needs="get serviceaccounts",
-        )
-        annotations = _member(_member(account, "metadata"), "annotations")
-        found = ServiceAccount(
-            namespace=namespace,
-            name=str(annotations.get(SERVICE_NAME_ANNOTATION) or name),
-            uid=str(user.get("uid") or ""),
-        )
-        known = {
-            f"serviceaccount.{field}": getattr(found, field) for field in found.__struct_fields__
-        }
-        return Identity(KubernetesClaims(found), known)
+        if f"{namespace}/{name}" == settings.node_service_account:
+            return await self._pod_of_node(settings, node_of(user), claimed_pod(meta))
+        account = await self._account_metadata(settings, namespace, name)
+        uid = str(user.get("uid") or "")
+        return _identity(ServiceAccount(namespace, _service_name(account, name), uid))
+
+    async def _pod_of_node(
+        self, settings: KubernetesSettings, node: str, claimed: ClaimedPod
+    ) -> Identity:
+        """Look up the service account of the pod for which ``node`` logs in."""
+        path = f"/api/v1/namespaces/{claimed.namespace}/pods/{claimed.name}"
+        try:
+            pod = await self._ask(settings, path, needs="get pods")
+        except Missing:
+            pod = None  # denied in the same words as a pod of another node
+        confirmed = confirmed_account(claimed, pod, node=node, now=self._clock.wall())
+        account = await self._account_metadata(settings, claimed.namespace, confirmed.name)
+        name = confirmed.service or _service_name(account, confirmed.name)
+        found = ServiceAccount(claimed.namespace, name, str(account.get("uid") or ""))
+        return _identity(found)._replace(confirmed_meta=claimed.meta)
+
+    async def _account_metadata(
+        self, settings: KubernetesSettings, namespace: str, name: str
+    ) -> Mapping[str, Any]:
+        path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}"
+        return member(await self._ask(settings, path, needs="get serviceaccounts"), "metadata")
+
+
+def _service_name(metadata: Mapping[str, Any], account: str) -> str:
+    return str(member(metadata, "annotations").get(SERVICE_NAME_ANNOTATION) or account)
+
+
+def _identity(account: ServiceAccount) -> Identity:
+    known = {
+        f"serviceaccount.{field}": getattr(account, field) for field in account.__struct_fields__
+    }
+    return Identity(KubernetesClaims(account), known)
 
 
 async def _static_keys(settings: JWTSettings) -> AsyncGenerator[PublicKey]:
     for text in settings.jwt_validation_pub_keys:
         if (key := public_key(text)) is not None:
             yield key
-
-
-def _member(value: Any, name: str) -> Mapping[str, Any]:
-    """A nested object of ``value``; empty if it is absent."""
-    found = value.get(name) if isinstance(value, Mapping) else None
-    return found if isinstance(found, Mapping) else {}

@@ -302,7 +302,7 @@ class TokenLifecycle:
             from lictor.registry.acl.auth.validator import LoginValidator
 
             self._validator = LoginValidator(self._clock, self._web)
-        proven = await self._validator.prove(method, request.proof)
+        proven = await self._validator.prove(method, request.proof, request.meta)
         given = bound(
             state.binding_rules.by("method", key),
             proven,
@@ -313,11 +313,12 @@ class TokenLifecycle:
         policies = tuple(one for one in given.policies if any(state.policies.by("name", one.name)))
         if not (given.services or given.nodes or given.templated or roles or policies):
             raise PermissionDenied(phrases.PERMISSION_DENIED)
-        meta = f": {encode_json(request.meta).decode()}" if request.meta else ""
+        meta = proven.confirmed_meta or request.meta
+        suffix = f": {encode_json(meta).decode()}" if meta else ""
         token = ACLToken(
             accessor_id=uuid4(self._runtime.rng),
             secret_id=secret_uuid(),
-            description=f"{phrases.LOGIN_TOKEN}{meta}",
+            description=f"{phrases.LOGIN_TOKEN}{suffix}",
             name=token_name(method, proven, self._runtime.rng.getrandbits(64)),
             policies=policies,
             roles=roles,

@@ -9,7 +9,7 @@ import trustme
 from aiohttp import web
 from support.tls_contexts import server_context
 
-from lictor.registry.acl.auth.http_client import MAX_BYTES, Forbidden, RealHTTPClient
+from lictor.registry.acl.auth.http_client import MAX_BYTES, Forbidden, Missing, RealHTTPClient
 from lictor.registry.errors import Refused
 
 CA = trustme.CA().create_child_ca()
@@ -34,6 +34,8 @@ async def serving(*, secure=False):
             return web.Response(status=307, headers={"Location": request.query.get("to", "/moved")})
         if request.path == "/forbidden":
             return web.Response(status=403)
+        if request.path == "/gone":
+            return web.Response(status=404)
         if request.path == "/gzip":
             return web.Response(body=gzip.compress(b"1"), headers={"Content-Encoding": "gzip"})
         if request.path in BODIES:
@@ -68,7 +70,9 @@ async def test_a_body_is_read_to_its_end(secure):
         assert await ask(f"{url}/largest") == 1
 
 
-@pytest.mark.parametrize(("path", "kind"), [("/forbidden", Forbidden), ("/down", Refused)])
+@pytest.mark.parametrize(
+    ("path", "kind"), [("/forbidden", Forbidden), ("/gone", Missing), ("/down", Refused)]
+)
 async def test_a_missing_permission_is_told_from_other_failures(path, kind):
     async with serving() as (url, _):
         with pytest.raises(Refused) as raised:

@@ -61,7 +61,7 @@ class Provider:
 
     def prove(self, token, config=JWKS):
         kind = "kubernetes" if "Host" in config else "jwt"
-        return self.prover.prove(auth_method("m", kind, config), token)
+        return self.prover.prove(auth_method("m", kind, config), token, {})
 
     def refusal(self, token=None, config=JWKS):
         """Why the login is refused; empty where it succeeds."""
