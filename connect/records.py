@@ -37,6 +37,9 @@ PUBLIC_PORTS: Final = "external-docker-public"
 PUBLISHED_PORTS: Final = "external-docker-published"
 """Keys in a container's metadata: its public TCP ports, and those that other hosts can reach."""
 
+VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
+"""The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
+
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""
 
@@ -70,8 +73,9 @@ class MeshAddresses(msgspec.Struct, frozen=True, rename="pascal"):
     """The addresses that mean one service of the mesh to a transparent proxy."""
 
     service: str
+    """The service's name."""
     addresses: tuple[str, ...] = ()
-    """IP addresses, sorted. A call to any of them is a call to the service."""
+    """The IP addresses that mean the service, sorted as text."""
     ports: tuple[int, ...] = ()
     """The ports of a ``Destination`` with host names, whose addresses only DNS knows."""
 

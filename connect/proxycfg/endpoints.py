@@ -9,7 +9,7 @@ import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.hosts import HOST_NAME
-from lictor.connect.records import AddressDefinition
+from lictor.connect.records import VIRTUAL_TAGS, AddressDefinition
 
 from . import agent_responses as api
 from . import mesh_gateways
@@ -18,8 +18,6 @@ from .snapshot import Endpoint, Locality
 from .spec import locality_of
 from .watches import TERMINATING, Reader
 
-VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
-"""The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
 MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
 """How the IDs of the checks of maintenance mode begin."""
 

@@ -13,6 +13,7 @@ import msgspec
 
 from lictor.connect.discovery.config_entries import ServiceDefaults
 from lictor.connect.intentions.flows import Flow
+from lictor.connect.records import MeshAddresses
 from lictor.registry.compat import struct_types
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import (
@@ -252,6 +253,9 @@ FLOW_FIELDS: Final = fields_of(
     Flow, ("Source", "Destination", "Protocol", "Method", "Path", "Allowed", "Rule", "Count")
 )
 """``/lictor/flows``."""
+
+MESH_ADDRESS_FIELDS: Final = fields_of(MeshAddresses, ("Service", "Addresses"))
+"""``/lictor/mesh-addresses``."""
 
 QUERY_FIELDS: Final = fields_of(
     PreparedQuery,

@@ -39,6 +39,7 @@ KINDS: Final = frozenset(
     mesh.CompileChain,
     mesh.ListConfigEntries,
     mesh.ListGatewayServices,
+    mesh.ListMeshAddresses,
     mesh.NameExported,
     mesh.ReadCARoots,
     mesh.ReadConfigEntry,

@@ -94,6 +94,10 @@ class ListGatewayServices(Question, frozen=True, tag="ListGatewayServices"):
     gateway: str
 
 
+class ListMeshAddresses(Question, frozen=True, tag="ListMeshAddresses"):
+    """The addresses that mean a mesh service. Value: a list of ``MeshAddresses``, by service."""
+
+
 class ReadCARoots(Question, frozen=True, tag="ReadCARoots"):
     """The CA root certificates. Value: ``CARoots``."""
 

@@ -13,11 +13,12 @@ from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import precedence
+from lictor.connect.records import MeshAddresses
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import denial, is_allowed, require_any
 from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
-from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS
+from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS, MESH_ADDRESS_FIELDS
 from lictor.registry.limits.budget import ordered, spend
 from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.registry.model.questions.mesh import (
@@ -28,6 +29,7 @@ from lictor.registry.model.questions.mesh import (
     ListFlows,
     ListGatewayServices,
     ListIntentions,
+    ListMeshAddresses,
     MatchIntentions,
     NameExported,
     ReadCAConfiguration,
@@ -45,9 +47,9 @@ from lictor.registry.model.records import (
 )
 from lictor.registry.model.responses import CARoots
 from lictor.registry.queries import suspension
-from lictor.registry.queries.acl_filter import Caller, public, requires, rows_where
+from lictor.registry.queries.acl_filter import Caller, RowsNamed, public, requires, rows_where
 from lictor.registry.queries.declarations import query
-from lictor.registry.state import mesh_config
+from lictor.registry.state import mesh_addresses, mesh_config
 from lictor.registry.state.gateway_status import Statuses
 from lictor.registry.state.past import PastTable
 from lictor.registry.state.view import View
@@ -298,3 +300,9 @@ def list_flows(view: View, question: ListFlows) -> list[Flow]:
         if question.source in {"", row.source} and question.destination in {"", row.destination}
     )
     return ordered(found, key=lambda row: row.key)
+
+
+@query(acl=RowsNamed(service=lambda row: row.service), filter=MESH_ADDRESS_FIELDS, since_rpc=16)
+def list_mesh_addresses(view: View, _: ListMeshAddresses) -> list[MeshAddresses]:
+    """See :class:`ListMeshAddresses`."""
+    return mesh_addresses.all_addresses(view)

@@ -20,7 +20,7 @@ from lictor.registry.model.records import (
     NodeService,
     ServiceInstance,
 )
-from lictor.registry.state import weights
+from lictor.registry.state import mesh_addresses, weights
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions import catalog as permissions
 from lictor.registry.state.permissions import claims
@@ -147,6 +147,7 @@ def ensure_service(tx: Transaction, node: Node, service: NodeService) -> None:
     old = tx.state.services.rows.get((node.name.lower(), service.id))
     new = tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
     virtual_ips.follow_instances(tx, old, new, mode=service.proxy.mode)
+    mesh_addresses.follow_instance(tx, old, new)
 
 
 def ensure_check(tx: Transaction, node: Node, check: HealthCheck) -> None:
@@ -178,6 +179,7 @@ def remove_service(tx: Transaction, node: str, service_id: str) -> None:
         remove_check(tx, node, check.check_id)
     if (old := tx.delete(state.services, (node, service_id))) is not None:
         virtual_ips.follow_instances(tx, old)
+        mesh_addresses.follow_instance(tx, old, None)
 
 
 def remove_check(tx: Transaction, node: str, check_id: str) -> None:

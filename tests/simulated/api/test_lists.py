@@ -110,6 +110,7 @@ async def fill(user):
         await user.put(f"/kv/{name}", b"")
         await user.put(f"/event/fire/{name}", b"")
         await user.entry("service-defaults", name)
+        await user.entry("service-resolver", f"routed-{name}")
         await user.ask("POST", "/connect/intentions", {
             "SourceName": name, "DestinationName": "web", "Action": "allow",
         })  # fmt: skip

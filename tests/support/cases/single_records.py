@@ -347,7 +347,7 @@ REASONS = {
     "lists, searches or sums up a whole table": """
         ListCoordinates ListPolicies ListAuthMethods ListNodes ReadUsage ChecksInState DumpNodes
         DumpServices KindInstances ListIntentions ListConfigEntries NameExported ListFlows
-        ListHosts ListInvitations
+        ListHosts ListInvitations ListMeshAddresses
         ListQueries NameServices ListSessions /v1/health/state/{state} /v1/operator/usage
         /v1/lictor/kv/search /v1/lictor/doctor /v1/lictor/traffic /v1/lictor/quota
         /v1/lictor/traffic/subsets /v1/lictor/traffic/routes

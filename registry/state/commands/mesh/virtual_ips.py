@@ -32,6 +32,7 @@ from lictor.connect.discovery.config_entries import (
 from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs, SetManualVirtualIPs
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import Feature, ServiceInstance, VirtualAddress
+from lictor.registry.state import mesh_addresses
 from lictor.registry.state.commands.format_hold import recorded_format
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management, requires
@@ -90,6 +91,7 @@ def follow_instances(tx: Transaction, *rows: ServiceInstance | None, mode: str =
 
 def follow_entry(tx: Transaction, old: AnyEntry | None, new: AnyEntry | None) -> None:
     """Update the addresses after the config entry ``old`` was replaced by ``new``."""
+    mesh_addresses.follow_entry(tx, old, new)
     entry, state = new or old, tx.state
     release = _sets_transparent(old)
     if isinstance(entry, ProxyDefaults):
