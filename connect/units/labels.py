@@ -126,7 +126,7 @@ def allowed_callers(text: str, scope: str) -> str:
     try:
         entries = [
             allow_label.Entry(qualified(caller, scope).removesuffix(allow_label.UNSCOPED), port)
-            for caller, port in allow_label.parse(text)
+            for caller, port in allow_label.parse(text, has_scope=bool(scope))
         ]
         allow_label.parse(normalized := allow_label.as_text(entries))  # a name may now be too long
     except allow_label.InvalidLabel as error:

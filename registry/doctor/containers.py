@@ -93,7 +93,7 @@ class AllowLabels:
         lists = self.of(destination)
         return bool(lists) and all(
             allow_list is not None
-            and source not in allow_list.ports_by_caller
+            and allow_list.ports_of(source) is None
             and bool(allow_list.refusal(source))
             for allow_list in metered(lists)
         )

@@ -255,7 +255,9 @@ def _draining_filters(context: Context, destination: Destination, policy: Policy
     """For a chain whose streams the agent cannot see: it changes with the denied, and so drains."""
     if not context.client.has_lictor_bootstrap:
         return []
-    denied = version_of(str(_table(context, destination, policy).boundaries()).encode())
+    table = _table(context, destination, policy)
+    scopes = (table.endings, sorted(table.exceptions)) if table.endings else ""
+    denied = version_of(f"{table.boundaries()}{scopes}".encode())
     return [revocation.LEASE_FILTER | {"name": f"lictor.lease.{denied}"}]
 
 

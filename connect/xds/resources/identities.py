@@ -36,13 +36,13 @@ def services(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]:
     return _matchers(trust_domains, [re.escape(segment(name)) for name in sorted(names)], "")
 
 
-def all_except(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]:
-    """Matchers of which one matches exactly the services that are not in ``names``.
+def all_except(trust_domains: Sequence[str], names: Iterable[str], ending: str = "") -> list[JSON]:
+    """Matchers of which one matches exactly the services with ``ending`` that are not in ``names``.
 
-    RE2 has no negation. Another name either ends at a prefix of these, or leaves one.
+    RE2 has no negation. Before the ending, another name ends at a prefix of these, or leaves one.
     """
     followers: dict[str, set[str]] = {"": set()}
-    excluded = {segment(name) for name in names}
+    excluded = {segment(name.removesuffix(ending)) for name in names if name.endswith(ending)}
     for name in excluded:
         prefix = ""
         for token in _TOKEN.findall(name):
@@ -51,9 +51,10 @@ def all_except(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]
             followers.setdefault(prefix, set())
     shorter = [re.escape(prefix) for prefix in sorted(followers.keys() - excluded - {""})]
     leaving = [re.escape(prefix) + _other_than(followers[prefix]) for prefix in sorted(followers)]
+    end = re.escape(segment(ending))
     return [
-        *_matchers(trust_domains, shorter, ""),
-        *_matchers(trust_domains, leaving, _other_than(set()) + "*"),
+        *_matchers(trust_domains, shorter, end),
+        *_matchers(trust_domains, leaving, f"{_other_than(set())}*{end}"),
     ]
 
 

@@ -6,11 +6,11 @@ They decide as :func:`lictor.connect.intentions.match.decide` does, narrowed by 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from lictor.connect.intentions.allow_label import DECLARED_PORT
+from lictor.connect.intentions.allow_label import DECLARED_PORT, is_in_scope
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import (
     DEFAULT_NS,
@@ -38,8 +38,10 @@ class Decisions:
 
     named: dict[str, Access]
     others: Access
-    """For every other source."""
+    """For every other source, or with ``endings`` for those that have one. The rest is denied."""
     providers: tuple[JWTProvider, ...]
+    endings: tuple[str, ...] = ()
+    """The ``--SCOPE`` of each project or namespace that the label admits as a whole."""
 
     @property
     def permissions(self) -> list[Permission]:
@@ -60,10 +62,19 @@ class Decisions:
         providers = {each.name.lower(): each for each in (*self.providers, *newer.providers)}
         return Decisions(named, both(self.others, newer.others), tuple(providers.values()))
 
-    def only_for(self, sources: Iterable[str]) -> Decisions:
-        """The same access for ``sources``, and none for any other source."""
-        named = {source: self.named.get(source, self.others) for source in sources}
-        return Decisions(named, Access(None, allows_rest=False), self.providers)
+    def only_for(self, listed: Iterable[str]) -> Decisions:
+        """The same access for the ``listed`` names and ``*--SCOPE`` entries; none for others."""
+        names, endings = [], []
+        for entry in listed:
+            if entry.startswith(WILDCARD):
+                endings.append(entry.removeprefix(WILDCARD))
+            else:
+                names.append(entry)
+        scopes = tuple(endings)
+        names += (source for source in self.named if is_in_scope(source, scopes))
+        named = {source: self.named.get(source, self.others) for source in names}
+        others = self.others if scopes else Access(None, allows_rest=False)
+        return Decisions(named, others, self.providers, scopes)
 
     @classmethod
     def of(cls, policy: Policy, service: str, port: int = DECLARED_PORT) -> Decisions:
@@ -106,11 +117,22 @@ class Decisions:
 def allowed_peers(decisions: Decisions, trust_domains: Sequence[str]) -> list[JSON]:
     """String matchers for the SPIFFE IDs that intentions allow without HTTP permissions."""
     named = decisions.named
-    if decisions.others.allows_connections:
-        denied = (source for source, access in named.items() if not access.allows_connections)
-        return identities.all_except(trust_domains, denied)
-    allowed = (source for source, access in named.items() if access.allows_connections)
-    return identities.services(trust_domains, allowed)
+    allowed = [source for source, access in named.items() if access.allows_connections]
+    if not decisions.others.allows_connections:
+        return identities.services(trust_domains, allowed)
+    others = _other_peers(decisions, trust_domains, named.keys() - allowed)
+    return others + identities.services(trust_domains, allowed) if decisions.endings else others
+
+
+def _other_peers(
+    decisions: Decisions, trust_domains: Sequence[str], excluded: Collection[str]
+) -> list[JSON]:
+    """String matchers for the sources to which ``decisions.others`` can apply, but ``excluded``."""
+    return [
+        matcher
+        for ending in decisions.endings or ("",)
+        for matcher in identities.all_except(trust_domains, excluded, ending)
+    ]
 
 
 def network_filter(decisions: Decisions, trust_domains: Sequence[str]) -> JSON:
@@ -131,7 +153,7 @@ def http_filter(name: str, decisions: Decisions, trust_domains: Sequence[str]) -
         if access.allows_connections or not allowed:
             continue
         if source == WILDCARD:
-            peers = identities.all_except(trust_domains, decisions.named)
+            peers = _other_peers(decisions, trust_domains, decisions.named)
         else:
             peers = identities.services(trust_domains, [source])
         policies[f"intentions-layer7-{identities.segment(source)}"] = _policy(peers, allowed)

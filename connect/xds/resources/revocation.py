@@ -23,7 +23,8 @@ from typing import Final
 
 from xxhash import xxh64_intdigest
 
-from lictor.connect.intentions.match import Access
+from lictor.connect.intentions.allow_label import is_in_scope
+from lictor.connect.intentions.match import WILDCARD, Access
 from lictor.connect.xds.client import RUNTIME_LAYER, Client
 from lictor.connect.xds.resource import JSON, RUNTIME, TYPE_PREFIX, Built, Definition
 from lictor.connect.xds.runtime_keys import DENIED_PEERS, EXPIRED
@@ -74,6 +75,8 @@ class Table:
     """Whether the filter knows a connection by its source port, and not by its caller."""
     closes_tcp: bool = False
     """Whether the connections from before a change to HTTP are closed without a drain."""
+    endings: tuple[str, ...] = ()
+    """If there are any, ``others_stay`` holds only for callers with one of these ``--SCOPE``."""
 
     @classmethod
     def of(cls, decisions: Decisions, service: str, client: Client, *, is_http: bool) -> Table:
@@ -85,23 +88,25 @@ class Table:
             return access.allows_connections
 
         others = stays(decisions.others)
+        endings = decisions.endings if others else ()
+        usual = cls(service, others, frozenset(), endings=endings)
         named = decisions.named.items()
-        exceptions = (name for name, access in named if stays(access) != others)
+        exceptions = (name for name, access in named if stays(access) == usual.closes(name))
         by_port = client.version < Feature.STATE_AFTER_HANDSHAKE
         decides_requests = is_http and bool(decisions.permissions or decisions.providers)
         closes_tcp = decides_requests and client.is_standalone
-        return cls(service, others, frozenset(exceptions), is_http, by_port, closes_tcp)
+        return cls(service, others, frozenset(exceptions), is_http, by_port, closes_tcp, endings)
 
     def closes(self, caller: str) -> bool:
         """Whether the connections of ``caller`` are to be closed."""
-        return (caller in self.exceptions) == self.others_stay
+        is_covered = not self.endings or is_in_scope(caller, self.endings)
+        return (caller in self.exceptions) == (self.others_stay and is_covered)
 
     def closes_more_than(self, other: Table) -> bool:
         """Whether it closes a caller that ``other`` does not."""
-        named = self.exceptions | other.exceptions
-        return (other.others_stay and not self.others_stay) or any(
-            self.closes(each) and not other.closes(each) for each in named
-        )
+        unnamed = {WILDCARD + ending for ending in ("", *other.endings)}  # one stands for all
+        callers = self.exceptions | other.exceptions | unnamed
+        return any(self.closes(each) and not other.closes(each) for each in callers)
 
     @property
     def depth(self) -> int:
@@ -110,9 +115,14 @@ class Table:
         return max(MIN_DEPTH, needed + needed % 2)
 
     def boundaries(self) -> list[int]:
-        """The positions at which the verdict changes, beginning with "stay"."""
+        """The positions at which the verdict changes, beginning with "stay".
+
+        A hash does not show a name's ending, so a caller outside ``endings`` stays here. It can
+        have a connection only from before a change of the label, and a drain ends that.
+        """
         found = set() if self.others_stay else {0}
-        for at in {position(name) for name in self.exceptions}:
+        differing = (name for name in self.exceptions if self.closes(name) == self.others_stay)
+        for at in set(map(position, differing)):
             found ^= {at, at + 1}
         return sorted(found)
 

@@ -80,14 +80,14 @@ def play(directory, protocol):
             speaks_first = port != DECLARED or protocol == "tcp"
             threading.Thread(target=serve, args=(listener, speaks_first), daemon=True).start()
         config = {"protocol": protocol, INBOUND_PORT: 15006, OWN_ADDRESSES: DB}
-        config[CONFIG_KEY] = f"web, prometheus:{METRICS}, api:{DECLARED}"
+        config[CONFIG_KEY] = f"web, prometheus:{METRICS}, api:{DECLARED}, *--ops:{ADMIN}"
         proxy = {"DestinationServiceName": "db", "Config": config}
         proxy |= {"LocalServiceAddress": DB, "LocalServicePort": DECLARED}
         sidecar = {"Name": "db-proxy", "Kind": "connect-proxy", "Address": DB, "Port": SIDECAR}
         agent.put("/v1/agent/service/register", sidecar | {"Proxy": proxy})
         stack.callback((envoy := Envoy(agent, ["-proxy-id=db-proxy"], directory)).kill)
         envoy.start()
-        names = ("web", "prometheus", "api", "blog")
+        names = ("web", "prometheus", "api", "blog", "cron--ops")
         callers = {name: identity_of(agent, name, directory) for name in names}
 
         def gets_in(name, port):
@@ -100,7 +100,7 @@ def play(directory, protocol):
             return {port for port in (SIDECAR, METRICS, ADMIN) if gets_in(name, port)}
 
         wait_for("the listeners", lambda: len(ports_of("web")) == 3, seconds=TIMEOUT)
-        assert [ports_of(name) for name in names[1:]] == [{METRICS}, {SIDECAR}, set()]
+        assert [ports_of(name) for name in names[1:]] == [{METRICS}, {SIDECAR}, set(), {ADMIN}]
 
         def denied_by_label():
             flows = agent.get("/v1/lictor/flows")

@@ -39,6 +39,9 @@ def admitted(rbac_filter):
         (" web ,prometheus:9187, web,", "", "prometheus:9187, web"),
         ("web, api--blog:80, backup--", "shop", "api--blog:80, backup, web--shop"),
         ("backup--:22", "", "backup:22"),
+        ("*, *--monitoring:9187", "shop", "*--monitoring:9187, *--shop"),
+        ("*:80", "shop", "*--shop:80"),
+        ("*--shop", "", "*--shop"),
     ],
 )
 def test_a_bare_name_means_the_same_project(label, scope, normalized):
@@ -49,6 +52,7 @@ def test_a_bare_name_means_the_same_project(label, scope, normalized):
     "label",
     [
         *("*", "web api", "web:", ":80", "web:0", "web:65536", "web:80/udp", "web:80:81", "[web]"),
+        *("*:80", "*--", "*-shop", "*shop", "web--*", "*--*", "w*--shop"),
         "web:\N{ARABIC-INDIC DIGIT ONE}",
         pytest.param(",".join(f"web:{port}" for port in range(1, 40)), id="many ports"),
         pytest.param(",".join(f"web{number}" for number in range(300)), id="many callers"),
@@ -82,6 +86,22 @@ def test_an_empty_label_or_one_that_is_no_text_admits_nobody(label):
 )
 def test_a_caller_gets_in_at_its_ports(label, ports):
     assert admitted(rbac(label)) == {("web", port) for port in ports}
+
+
+@pytest.mark.parametrize(
+    ("source", "ports"),
+    [
+        ("web--shop", {0, 9187, 7}),
+        ("a--b--shop", {0, 9187, 7}),
+        ("prometheus--monitoring", {9187}),
+        ("probe--monitoring", {9187, 7}),
+        ("root--monitoring", {0, 9187, 7}),
+        *((name, set()) for name in ("shop", "--shop", "web-shop", "web--shop2", "web--shop--x")),
+    ],
+)
+def test_a_wildcard_admits_a_whole_scope_beside_other_entries(source, ports):
+    label = "*--shop, web--shop:7, *--monitoring:9187, probe--monitoring:7, root--monitoring"
+    assert {port for port in (0, 9187, 7) if rbac(label).admit(source, port).allowed} == ports
 
 
 def test_a_listed_caller_still_needs_the_intentions():

@@ -1,16 +1,20 @@
 """Envoy's RBAC filters, evaluated without Envoy. The acceptance tests run them in a real one."""
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import re2
 from support.mesh import entry_sets
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.intentions.allow_label import CONFIG_KEY, AllowList
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement, ProviderReference
-from lictor.connect.intentions.permissions import HTTPPermission, Permission
+from lictor.connect.intentions.permissions import HTTPPermission, Permission, Request
+from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxycfg.snapshot import Policy, Rule
-from lictor.connect.xds.resources import rbac
+from lictor.connect.xds.resources import rbac, revocation
+from lictor.connect.xds.versions import Feature
 
 DOMAIN = "a.consul"
 PATHS = {"/api/users", "/api/admin", "/other"}
@@ -41,8 +45,8 @@ def holds(permission, path, issuers=()):
     raise AssertionError(permission)
 
 
-def admits_web(built, path=None, issuers=()):
-    uri = ServiceIdentity(DOMAIN, "dc1", "web").uri
+def admits(built, path=None, issuers=(), source="web"):
+    uri = ServiceIdentity(DOMAIN, "dc1", source).uri
     rules = built["typed_config"]["rules"]
     assert rules["action"] == "ALLOW"
     return any(
@@ -85,8 +89,8 @@ def rule(source, action="", **fields):
 def test_the_filters_admit_what_the_intentions_allow(rules, settings, paths):
     decisions = rbac.Decisions.of(Policy(rules=tuple(rules), **settings), "db")
     http = rbac.http_filter("rbac", decisions, [DOMAIN])
-    assert {path for path in PATHS if admits_web(http, path)} == paths
-    assert admits_web(rbac.network_filter(decisions, [DOMAIN])) == (paths == PATHS)
+    assert {path for path in PATHS if admits(http, path)} == paths
+    assert admits(rbac.network_filter(decisions, [DOMAIN])) == (paths == PATHS)
 
 
 def test_the_filters_agree_with_decide():
@@ -99,6 +103,58 @@ def test_the_filters_agree_with_decide():
         http = rbac.http_filter("rbac", decisions, [DOMAIN])
         for path, issuers in entry_sets.REQUESTS:
             expected = entry_sets.verdict(rules, path, issuers, default=default).allowed
-            assert admits_web(http, path, issuers) == expected, (policy, path, issuers)
+            assert admits(http, path, issuers) == expected, (policy, path, issuers)
         expected = entry_sets.verdict(rules, None, (), default=default).allowed
-        assert admits_web(rbac.network_filter(decisions, [DOMAIN])) == expected, policy
+        assert admits(rbac.network_filter(decisions, [DOMAIN])) == expected, policy
+
+
+SOURCES = ("a--shop", "ab--shop", "b--shop", "a--x--shop", "a--bank", "a", "shop", "--shop")
+UNNAMED = ("z--shop", "z--x--shop", "z--bank", "z", "a--shop--z", "a---shop", "é--shop")
+
+
+def a_labelled_policy(rng):
+    callers = rng.sample((*SOURCES[:-1], "*--shop", "*--x--shop", "*--bank"), rng.randrange(5))
+    label = ",".join(caller + rng.choice(("", "", ":80", ":7")) for caller in callers)
+    actions = ({"action": "allow"}, {"action": "deny"}, {"permissions": API_BUT_ADMIN})
+    sources = rng.sample((*SOURCES, "*"), rng.randrange(5))
+    return Policy(
+        rules=tuple(rule(source, **rng.choice(actions)) for source in sources),
+        default_allow=rng.random() < 0.7,
+        allow_list=AllowList.of_proxy({CONFIG_KEY: label}, {}, 80),
+    )
+
+
+def test_with_a_label_the_filters_agree_with_the_built_in_proxy():
+    rng = Random(3)
+    for _ in range(150):
+        policy = a_labelled_policy(rng)
+        built_in = RBACFilter(policy, "db")
+        http = rbac.http_filter("rbac", rbac.Decisions.of(policy, "db"), [DOMAIN])
+        for port in (0, 7, 9):
+            network = rbac.network_filter(rbac.Decisions.of(policy, "db", port), [DOMAIN])
+            for source in SOURCES + UNNAMED:
+                expected = built_in.admit(source, port).allowed
+                assert admits(network, source=source) == expected, (policy, source, port)
+        for source in SOURCES + UNNAMED:
+            for path in PATHS:
+                expected = built_in.permit(source, Request(method="GET", path=path, headers=()))
+                assert admits(http, path, source=source) == expected.allowed, (policy, source, path)
+
+
+def test_with_a_label_exactly_the_denied_callers_lose_their_connections():
+    rng, client = Random(4), SimpleNamespace(version=Feature.STATE_AFTER_HANDSHAKE)
+    former, formerly_denied = (
+        revocation.Table("db", others_stay=True, exceptions=frozenset()),
+        set(),
+    )
+    for _ in range(400):
+        policy = a_labelled_policy(rng)
+        table = revocation.Table.of(rbac.Decisions.of(policy, "db"), "db", client, is_http=False)
+        built_in = RBACFilter(policy, "db")
+        denied = {source for source in SOURCES + UNNAMED if not built_in.admit(source).allowed}
+        assert set(filter(table.closes, SOURCES + UNNAMED)) == denied, policy
+        for source in {*SOURCES, *UNNAMED} - denied:
+            below = [at for at in table.boundaries() if at <= revocation.position(source)]
+            assert len(below) % 2 == 0, (policy, source)
+        assert table.closes_more_than(former) == bool(denied - formerly_denied), policy
+        former, formerly_denied = table, denied

@@ -65,7 +65,7 @@ def _written(caller: str, service: str) -> str:
 
 def _ports(caller: str, present: Iterable[AllowList | None]) -> Iterator[int | None]:
     """The ports at which all ``present`` labels admit ``caller``; ``None`` stands for all."""
-    listed = [each.ports_by_caller.get(caller) for each in metered(present) if each is not None]
+    listed = [each.ports_of(caller) for each in metered(present) if each is not None]
     if None in listed:
         return
     limits = [set(ports) for ports in listed if ports]
