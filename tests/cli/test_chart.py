@@ -1,6 +1,9 @@
 """The Helm chart's set-up, without Kubernetes. ``tests/kube`` runs the chart on a real node."""
 
+import os
+import sys
 from contextlib import closing
+from copy import deepcopy
 from pathlib import Path
 
 import msgspec
@@ -8,14 +11,20 @@ import pytest
 import yaml
 
 from lictor import __version__, phrases, testing
-from lictor.cli.image.chart import access, pod_tokens
+from lictor.cli.image.chart import access, bootstrap, namespace, pod_tokens, restore, uninstall
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
-from lictor.registry.model.host_api import NewInvitation
+from lictor.registry.model.host_api import HostInfo, NewInvitation
 
 CHART = Path(__file__).parents[2] / "deploy/helm/lictor"
 DAY = 24 * 3600
 READ, WRITE = (f'service "a" {{ policy = "{it}" }}' for it in ("read", "write"))
+METHOD = {
+    "Name": "pods",
+    "Type": "jwt",
+    "Config": {"JWKSURL": "https://127.0.0.1/keys", "ClaimMappings": {"sub": "sub"}},
+}
+OLD_POD, NEW_POD = ({"creationTimestamp": f"2027-01-0{day}T00:00:00Z"} for day in (1, 3))
 
 
 @pytest.fixture
@@ -24,6 +33,29 @@ def cluster():
         settings = ConnectionSettings(address=servers.leader.address, token=servers.token)
         with closing(HTTPClient(settings)) as client:
             yield client
+
+
+@pytest.fixture
+def secrets(monkeypatch):
+    """The Secrets of a stand-in for the API server, by name. It has no pod and no volume claim."""
+    stored = {"lictor-reviewer": {"metadata": {"creationTimestamp": "2027-01-02T00:00:00Z"}}}
+
+    def request(method, path, body=None):
+        name = path.removeprefix("secrets/")
+        if "?" in path:
+            return {"items": []}
+        if method == "POST":
+            name = body["metadata"]["name"]
+            stored[name] = body
+        elif name not in stored:
+            raise namespace.Missing(name)
+        elif method == "PATCH":
+            for key in body["metadata"]["annotations"]:
+                del stored[name]["metadata"]["annotations"][key]
+        return deepcopy(stored[name])
+
+    monkeypatch.setattr(namespace, "request", request)
+    return stored
 
 
 def test_the_chart_has_the_version_of_the_package():
@@ -41,13 +73,11 @@ def test_a_token_keeps_its_secret_until_it_is_deleted(cluster):
 
 
 def test_only_the_charts_binding_rules_are_removed(cluster):
-    config = {"JWKSURL": "https://127.0.0.1/keys", "ClaimMappings": {"sub": "sub"}}
-    method = {"Name": "pods", "Type": "jwt", "Config": config}
     web, api = ({"BindName": it, "Selector": f"value.sub == {it}"} for it in ("web", "api"))
-    access.ensure_login(cluster, method, [web, api])
+    access.ensure_login(cluster, METHOD, [web, api])
     own = {"AuthMethod": "pods", "BindType": "service", "BindName": "own"}
     cluster.put("/v1/acl/binding-rule", body=own)
-    access.ensure_login(cluster, method, [api])
+    access.ensure_login(cluster, METHOD, [api])
     rules = cluster.get("/v1/acl/binding-rules").value()
     assert sorted(each["BindName"] for each in rules) == ["api", "own"]
 
@@ -97,3 +127,77 @@ def test_only_the_tokens_of_pods_that_are_gone_are_deleted(agent, monkeypatch):
     with closing(HTTPClient(ConnectionSettings(address=agent.address))) as client:
         pod_tokens.delete_orphaned_tokens(client, lambda: pods)
     assert deleted == ["on-failed-node", "gone"]
+
+
+def new_management_secret(monkeypatch, unfinished, started):
+    """Set a new cluster up beside these pods, and read its Secret as the next round would."""
+    monkeypatch.setattr(bootstrap, "unfinished_pods", lambda: unfinished)
+    monkeypatch.setattr(bootstrap, "started_pods", lambda: started)
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.defpath}")
+    bootstrap.create_secrets(namespace.Secret("lictor-management"), ["-server=a=10.0.0.1"])
+    return namespace.Secret("lictor-management")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("secrets")
+@pytest.mark.parametrize(
+    ("unfinished", "started", "expected"),
+    [
+        pytest.param([NEW_POD], [], False, id="created with the installation"),
+        pytest.param([OLD_POD], [], True, id="older than the installation"),
+        pytest.param([NEW_POD], [NEW_POD], True, id="started in a cluster of this installation"),
+    ],
+)
+def test_a_new_cluster_awaits_a_restore_only_beside_pods_of_an_earlier_mesh(
+    cluster, monkeypatch, unfinished, started, expected
+):
+    management = new_management_secret(monkeypatch, unfinished, started)
+    assert restore.awaits_restore(cluster, management) is expected
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("secrets")
+def test_a_restore_of_another_clusters_snapshot_ends_the_wait(cluster, monkeypatch):
+    with testing.cluster(1, acls=True) as lost:
+        settings = ConnectionSettings(address=lost.leader.address, token=lost.token)
+        with closing(HTTPClient(settings)) as client:
+            access.ensure_login(client, METHOD, [])
+            snapshot = client.get("/v1/snapshot").body
+    management = new_management_secret(monkeypatch, [OLD_POD], [OLD_POD])
+    access.ensure_token(cluster, "sync", READ)
+    assert restore.awaits_restore(cluster, management)
+    cluster.put("/v1/snapshot", body=snapshot)
+    assert not restore.awaits_restore(cluster, management)
+    assert restore.AWAITS_RESTORE not in namespace.Secret("lictor-management").annotations
+
+
+def test_only_the_absent_node_agents_from_before_the_setup_are_removed(agent):
+    earlier = HostInfo(
+        name="k8s-a-0a1b2c", datacenter="dc1", server=False, key_id="", tokens={},
+        invitation_id="i", enrolled_at=99, remove_after=3600, status="absent", generation=0,
+        certificate_expires_at=0, absent_for=0,
+    )  # fmt: skip
+    others = [
+        {"name": "k8s-new-0a1b2c", "enrolled_at": 100},
+        {"name": "k8s-alive-0a1b2c", "status": "alive"},
+        {"name": "k8s-lasting-0a1b2c", "remove_after": 0},
+        {"name": "k8s-bastion"},
+    ]
+    hosts = [earlier, *(msgspec.structs.replace(earlier, **changes) for changes in others)]
+    agent.answers["GET /v1/lictor/hosts"] = msgspec.json.encode(hosts)
+    removed = []
+    for name in (host.name for host in hosts):
+        agent.answers[f"DELETE /v1/lictor/host/{name}"] = lambda it=name: removed.append(it) or True
+    with closing(HTTPClient(ConnectionSettings(address=agent.address))) as client:
+        restore.remove_earlier_agents(client, 100)
+    assert removed == [earlier.name]
+
+
+def test_an_uninstall_is_refused_for_the_pods_that_stay():
+    leaving = {"namespace": "shop", "name": "old", "deletionTimestamp": "2027-01-01T00:00:00Z"}
+    staying = [{"namespace": "shop", "name": f"web-{number:03}"} for number in range(500)]
+    assert uninstall.refusal([leaving]) is None
+    refusal = uninstall.refusal([leaving, *staying])
+    assert "shop/web-000" in refusal
+    assert "shop/old" not in refusal
+    assert len(refusal) < 2048  # what Kubernetes keeps of a log as a termination message

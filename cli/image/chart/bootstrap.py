@@ -18,11 +18,14 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from time import time  # noqa: TID251 - a command has no Runtime
 from typing import Final
 
 from lictor.process.errors import Failure
 
+from .mesh_pods import started_pods, unfinished_pods
 from .namespace import Secret, annotate, chart_objects
+from .restore import AWAITS_RESTORE, has_earlier_pods
 
 ARCHIVE: Final = "init.tgz"
 CLAIMS: Final = "persistentvolumeclaims"
@@ -57,6 +60,9 @@ def create_secrets(secret: Secret, init_flags: Sequence[str]) -> None:
             "the Secret lictor-management is missing, but the servers' volumes have a cluster. "
             "Create the Secret again: see docs/reference/helm.md#a-lost-secret"
         )
+    installed_at = Secret("lictor-reviewer").created_at  # Helm creates it before the webhook
+    if has_earlier_pods(unfinished_pods(), started_pods(), installed_at):
+        secret.annotations[AWAITS_RESTORE] = "true"
     with TemporaryDirectory() as folder:
         _run("lictor", "init", folder, *init_flags)
         token = json.loads(Path(folder, "init.json").read_bytes())["management"]
@@ -64,6 +70,7 @@ def create_secrets(secret: Secret, init_flags: Sequence[str]) -> None:
             "token": token["secret"].encode(),
             "ca.pem": Path(folder, "ca.pem").read_bytes(),
             "cluster": token["accessor"].encode(),  # tells a node that its data is of another one
+            "set-up-at": str(int(time())).encode(),
         }
         secret.write({**files, ARCHIVE: _run("tar", "-czC", folder, ".")})  # I1
 

@@ -69,7 +69,21 @@ class Secret:
         except Missing:
             stored = {"metadata": {"name": name, "labels": LABELS}}
         self._metadata = stored["metadata"]
+        self.created_at: str = self._metadata.get("creationTimestamp", "")
         self.files = {key: b64decode(it) for key, it in stored.get("data", {}).items()}
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        """The Secret's annotations. One that is added here is stored with the next new content."""
+        annotations: dict[str, str] = self._metadata.setdefault("annotations", {})
+        return annotations
+
+    def remove_annotation(self, key: str) -> None:
+        """Remove one annotation from the stored Secret."""
+        patch = {"metadata": {"annotations": {key: None}}}
+        stored = request("PATCH", f"secrets/{self._metadata['name']}", patch)
+        self._metadata = stored["metadata"]
+        self.files = {name: b64decode(it) for name, it in stored.get("data", {}).items()}
 
     def write(self, files: dict[str, bytes]) -> None:
         """Store ``files`` as the Secret's whole content, unless nothing would change."""

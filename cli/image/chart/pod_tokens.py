@@ -11,9 +11,7 @@ from typing import Any, Final
 
 from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.sync.pods.names import AUTH_METHOD, LABEL, UID_META
-
-from .namespace import request
+from lictor.sync.pods.names import AUTH_METHOD, UID_META
 
 LEEWAY: Final = 60.0
 """Seconds after a pod's ``deletionTimestamp`` from which the pod counts as gone.
@@ -22,16 +20,8 @@ From then on, Kubernetes also rejects the pod's service account tokens.
 """
 
 
-def running_pods() -> list[Any]:
-    """List the metadata of the unfinished pods that have a sidecar. Raises Failure or OSError."""
-    unfinished = "status.phase!%3DSucceeded,status.phase!%3DFailed"
-    path = f"/api/v1/pods?labelSelector={LABEL}&fieldSelector={unfinished}"
-    kind = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-    return [it["metadata"] for it in request("GET", path, accept=kind)["items"] or ()]
-
-
 def delete_orphaned_tokens(cluster: HTTPClient, list_pods: Callable[[], list[Any]]) -> None:
-    """Delete the ACL token of each sidecar whose pod is gone.
+    """Delete the ACL token of each pod that is gone.
 
     Raises AgentError, or the errors of ``list_pods``.
     """
@@ -49,7 +39,7 @@ def _is_overdue(deletion: str | None) -> bool:
 
 
 def _pod_of(description: str) -> str:
-    """Read the pod's UID from a token's description; empty if the token is not a sidecar's."""
+    """Read the pod's UID from a token's description; empty if the token is not a pod's."""
     try:
         return str(json.loads(description.partition(": ")[2])[UID_META])
     except ValueError, LookupError, TypeError:

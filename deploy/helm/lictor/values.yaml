@@ -11,6 +11,8 @@ servers:
   # Each server's volume. An empty class is the cluster's default.
   storage: 10Gi
   storageClass: ""
+  # Whether a server waits for a node without another server: true, false, or auto, which is true if Helm finds enough nodes.
+  separateNodes: auto
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   # More settings, as in an agent's JSON file. Keep secrets out of them.

@@ -3,7 +3,7 @@
 set -eu
 umask 077
 folder=/data/config
-invitation=/run/lictor/invitation
+invitation=/dev/shm/invitation
 
 # The other servers may have a record of this name, whose key was lost with the volume.
 invite() {

@@ -29,6 +29,9 @@ tokens:
     service "lictor-pod-mesh" { policy = "write" }
     service_prefix "" { policy = "read" }
     node_prefix "" { policy = "read" }
+  lictor-metrics: |-
+    agent_prefix "" { policy = "read" }
+    service_prefix "" { policy = "read" intentions = "deny" }
   {{- if .Values.sync.enabled }}
   lictor-catalog-sync: |
     node "k8s-sync" { policy = "write" }
@@ -52,7 +55,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: lictor-admin}
 rules:
-  - {apiGroups: [""], resources: [pods], verbs: [list]} # to delete the tokens of pods that are gone
+  - {apiGroups: [""], resources: [pods], verbs: [list]} # to find the pods of the mesh
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -61,8 +64,8 @@ rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [lictor-management, lictor-agent, lictor-pod-mesh, lictor-catalog-sync]
-    verbs: [get, update]
+    resourceNames: [lictor-management, lictor-agent, lictor-pod-mesh, lictor-metrics, lictor-catalog-sync]
+    verbs: [get, update, patch]
   - {apiGroups: [""], resources: [secrets], resourceNames: [lictor-reviewer], verbs: [get]}
   - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list, patch]} # annotations
 ---
@@ -110,10 +113,16 @@ spec:
       serviceAccountName: lictor-admin
       containers:
         - name: admin
-          {{- include "lictor.container" . | nindent 10 }}
+          image: {{ include "lictor.image" . }}
+          workingDir: /
+          # /tmp must take a snapshot, and an emptyDir would stop `kubectl drain`. So the root is writable.
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           command: [dumb-init, --, python3, -m, lictor.cli.image.chart, /chart/setup.json]
           env:
-            {{- include "lictor.client" (list . "/run/lictor") | nindent 12 }}
+            {{- include "lictor.client" (list . "/dev/shm") | nindent 12 }}
+            - {name: TMPDIR, value: /dev/shm} # keeps the keys of `lictor init` off the disk
             # Without a leader no server is ready, so the doctor needs their own names.
             - name: LICTOR_SERVER_ADDRS
               value: >-
@@ -122,16 +131,12 @@ spec:
                 https://lictor-server-{{ . }}.lictor-server.{{ $.Release.Namespace }}.svc:8501
                 {{- end }}
           readinessProbe:
-            exec: {command: [test, -e, /run/lictor/ready]}
+            exec: {command: [test, -e, /dev/shm/ready]}
             periodSeconds: 3
             timeoutSeconds: 5
           resources:
             requests: {cpu: 10m, memory: 64Mi}
           volumeMounts:
             - {name: chart, mountPath: /chart}
-            - {name: scratch, mountPath: /run/lictor}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: chart, configMap: {name: lictor-admin}}
-        - {name: scratch, emptyDir: {medium: Memory}}
-        - {name: tmp, emptyDir: {medium: Memory}}

@@ -72,6 +72,8 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: LICTOR_CONTROL_SOCKET, value: /run/lictor-mesh/agent/socket}
+          ports:
+            - {name: https, containerPort: 8501}
           {{- include "lictor.probes" . | nindent 10 }}
           resources: {{ toJson .Values.agents.resources }}
           volumeMounts:

@@ -1,6 +1,6 @@
 {{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace "lictor-server" | dig "status" "readyReplicas" 0 }}
 {{- if gt (int $ready) (int .Values.servers.count) }}
-{{- fail "a lower servers.count could cost the quorum: first run `lictor host remove` for the servers with the highest numbers" }}
+{{- fail (include "lictor.quorumRefusal" .) }}
 {{- end }}
 {{- $config := dict "default_intention_policy" .Values.defaultIntention }}
 {{- if .Values.sync.enabled }}
@@ -45,6 +45,29 @@ spec:
   selector:
     matchLabels: {{ include "lictor.labels" "server" }}
 ---
+# A rollback and `helm template` skip the check at the top of this template, so the API server repeats it.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: lictor-quorum}
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+    resourceRules:
+      - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets], resourceNames: [lictor-server], operations: [UPDATE]}
+  validations:
+    - expression: >-
+        object.spec.replicas >= oldObject.spec.replicas ||
+        object.spec.replicas >= oldObject.?status.?readyReplicas.orValue(0)
+      message: {{ include "lictor.quorumRefusal" . | quote }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: lictor-quorum}
+spec:
+  policyName: lictor-quorum
+  validationActions: [Deny]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: lictor-server, namespace: {{ quote .Release.Namespace }}}
@@ -71,12 +94,17 @@ spec:
             - -config-file=/chart/chart.json
             - -config-file=/chart/values.json
             - -bind=$(POD_IP)
+            - -node-meta=kubernetes-node:$(NODE_NAME)
             - -retry-join=lictor-server.{{ .Release.Namespace }}.svc
           env:
+            - {name: TMPDIR, value: /dev/shm} # an emptyDir would stop `kubectl drain`
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- include "lictor.client" (list . "/management") | nindent 12 }}
+          ports:
+            - {name: https, containerPort: 8501}
           {{- include "lictor.probes" . | nindent 10 }}
           # The Service needs a moment to stop sending new connections here.
           lifecycle:
@@ -86,14 +114,10 @@ spec:
             - {name: data, mountPath: /data}
             - {name: chart, mountPath: /chart}
             - {name: management, mountPath: /management}
-            - {name: scratch, mountPath: /run/lictor}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: chart, configMap: {name: lictor-server}}
         # A server with data starts without this Secret.
         - {name: management, secret: {secretName: lictor-management, optional: true, defaultMode: 0440}}
-        - {name: scratch, emptyDir: {medium: Memory}}
-        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
