@@ -60,10 +60,18 @@ def rollouts(history: Iterable[Entries]) -> list[Rollout]:
             found[-1] = replace(found[-1], end=now.time, outcome=outcome)
         elif not state and (switch := _switch(before, now)):
             last = (found[-1].old, found[-1].outcome) if found else None
-            if last != (switch.old, "released"):  # or else it records the end of the steps
+            if found and _is_restored(found[-1], switch):
+                found[-1] = replace(found[-1], end=now.time, outcome="rolled-back")
+            elif last != (switch.old, "released"):  # or else it records the end of the steps
                 found.append(switch)
         before = now
     return found
+
+
+def _is_restored(last: Rollout, switch: Rollout) -> bool:
+    """Whether ``switch`` has put back the resolver from before ``last``, with its records."""
+    is_switch = last.start == last.end
+    return is_switch and switch.new == last.old and switch.old not in {last.old, last.new}
 
 
 def _switch(before: Entries, now: Entries) -> Rollout | None:

@@ -43,10 +43,10 @@ class Traffic:
         self._rng = Random(seed)
         self._open = Counter()
 
-    def report(self, splitter):
-        """The counts of one report, under the weights of ``splitter``."""
+    def report(self, splitter, default="v1"):
+        """The counts of one report, under the weights of ``splitter`` and the default subset."""
         splits = splitter["Splits"] if splitter else [{"Weight": 100}]
-        names = [each.get("ServiceSubset", "v1") for each in splits]
+        names = [each.get("ServiceSubset", default) for each in splits]
         weights = [each["Weight"] for each in splits]
         chosen = self._rng.choices(names, weights, k=round(self.rate * REPORT_INTERVAL))
         return [self._count(name, chosen.count(name)) for name in sorted(set(chosen))]
@@ -108,7 +108,7 @@ class MemoryAgent:
         if self.now % REPORT_INTERVAL == 0:
             for row in self.rows.values():
                 row["Open"] = 0
-            for count in self.traffic.report(self.splitter):
+            for count in self.traffic.report(self.splitter, self.resolver["DefaultSubset"]):
                 self._add(count)
         if event := self.events.get(self.now):
             event()
@@ -170,9 +170,10 @@ class MemoryAgent:
         row = self.rows.setdefault(count.subset, empty)
         row |= {"Subset": count.subset, "Open": count.open}
         total = row["Total"]
-        total["Requests"] += count.requests
-        total["Failures"] += count.failures
+        for counts in (row, total):
+            counts["Requests"] += count.requests
+            counts["Failures"] += count.failures
+            counts["Cancelled"] += count.cancelled
         total["ClientErrors"] += count.client_errors
         total["Retried"] += count.retried
-        total["Cancelled"] += count.cancelled
         total["FineLatencies"] = summed([total["FineLatencies"], count.fine_latencies])

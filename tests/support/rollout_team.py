@@ -55,11 +55,11 @@ class Team:
             await self.put("config", RESOLVER)
             await self.start("v1", "v2")
 
-    async def start(self, *versions, name="api", status="passing"):
+    async def start(self, *versions, name="api", status="passing", meta=None):
         for version in versions:
             id_ = version or "plain"
             service = {"ID": id_, "Service": name, "Port": 80, "Connect": {"Native": True}}
-            service["Meta"] = {"version": version} if version else None
+            service["Meta"] = ({"version": version} if version else {}) | (meta or {}) or None
             check = {"CheckID": id_, "Name": "up", "ServiceID": id_, "Status": status}
             body = {"Node": "n", "Address": "n", "Service": service, "Check": check}
             await self.put("catalog/register", body)

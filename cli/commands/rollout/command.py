@@ -46,7 +46,7 @@ PERCENT: Final = _number("percent", 0, 100, "%")
     "-steps",
     Kind("list", _parse_steps),
     "The percentages that the new version gets in turn. 100 alone switches at once, without "
-    "a comparison. The default is 10,50,100.",
+    "a comparison, and switches back if no call succeeds. The default is 10,50,100.",
     default=(),
 )
 @flag("-interval", DURATION, "Measure each step for at least this long. The default is 1m.")
@@ -108,8 +108,10 @@ def rollout(
 ) -> int:
     """Shifts the traffic of SERVICE to another version in steps, and rolls back if that is worse.
 
-    An instance's version is the key "version" of its Meta. From the first rollout on, a version
-    gets no mesh traffic before its own rollout. Without flags, the command lists the versions.
+    An instance's version is the key "version" of its Meta. A container gets it from the label
+    lictor.meta.version, and a pod from that annotation or the label app.kubernetes.io/version.
+    From the first rollout on, a version gets no mesh traffic before its own rollout. Without
+    flags, the command lists the versions.
 
     Each step compares the new version's errors and latency with the old one's. Too little traffic
     never passes. Ctrl-C rolls back. If the command was killed, run it again to resume; omitted

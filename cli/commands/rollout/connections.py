@@ -44,15 +44,12 @@ def confirmed(api: ServiceAPI, result: Result, *, is_settled: bool = False) -> R
 
     ``is_settled`` is whether the weights have been in effect for :data:`REPORTED_AFTER`.
     """
-    if result.exit_code not in {0, 2}:
+    if result.exit_code not in {0, 2} or not result.is_confirmed:
         return result
     try:
         figures, left = _wait(api, is_settled=is_settled, needs_all=not result.exit_code)
-    except NotFound:
-        return _unseen(result, "this agent does not count open connections")
     except (ClientError, KeyboardInterrupt) as error:
-        why = f"the wait for its connections has ended early: {str(error) or 'interrupted'}"
-        return _unseen(result, why, "connections-unknown")
+        return unobserved(result, error)
     if left:
         why = f"{counted(sum(each.open for each in left), 'connection')} did not move"
         code = "" if all(each.redirected for each in left) else "connections-remain"
@@ -64,6 +61,14 @@ def confirmed(api: ServiceAPI, result: Result, *, is_settled: bool = False) -> R
         callers = counted(figures.uncounted, "calling service")
         return _unseen(result, f"no proxy in this datacenter reports the connections of {callers}")
     return result
+
+
+def unobserved(result: Result, error: ClientError | KeyboardInterrupt) -> Result:
+    """``result``, after ``error`` has ended the reading of the figures."""
+    if isinstance(error, NotFound):
+        return _unseen(result, "this agent does not count open connections")
+    why = f"the wait for its connections has ended early: {str(error) or 'interrupted'}"
+    return _unseen(result, why, "connections-unknown")
 
 
 def _wait(

@@ -5,6 +5,7 @@ Each function raises Failure or AgentError if it cannot begin.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.errors import ClientError
 from lictor.connect.discovery import release
-from lictor.connect.discovery.rollout_state import RolloutState, Settings, with_state
+from lictor.connect.discovery.rollout_state import Settings, with_state
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
 from lictor.process.errors import Failure
 from lictor.process.signals import termination_interrupts
@@ -25,7 +26,8 @@ from .entries import Changed, SplitterWriter
 from .output import Output, Result
 from .service_api import ServiceAPI
 from .step import SETTLE
-from .versions import Draft
+from .switch import switch
+from .versions import Instance
 
 DEFAULT_STEPS: Final = (10, 50, 100)
 AT_ONCE: Final = (100,)
@@ -68,7 +70,8 @@ def roll_out(
     state = preflight.recorded_state(splitter)
     settings = preflight.checked(replace(state.settings if state else Settings(), **given))
     instances = api.instances(Subset())
-    draft = versions.draft(live, splitter, instances, old=old, new=new)
+    is_vacant = _has_lost_its_pods(api, live, splitter, instances)
+    draft = versions.draft(live, splitter, instances, old=old, new=new, is_vacant=is_vacant)
     resolver, old, new = draft
     output.resolver = resolver
     if resolver.default_subset != live.default_subset:
@@ -77,13 +80,19 @@ def roll_out(
         preflight.require_resumable(splitter, state, draft, () if steps == AT_ONCE else steps)
     else:
         state = weights.plan(splitter, resolver, old=old, new=new, steps=steps or DEFAULT_STEPS)
-    if state is None and resolver == live:
+    if state is None and resolver == live and not is_vacant:
         name = release.label(resolver, new)
         result = Result("succeeded", "unchanged", f"{name} already has the traffic")
         if splitter is not None and release.records(splitter):
             result = completed(api, splitter, result, old="", new=new)
+        result = _tidied(api, result)
     elif state is None or steps == AT_ONCE:
-        result = _switch(api, live, splitter, draft, state)
+        _warn(preflight.check_switch(api, resolver, old=state.old if state else "", new=new))
+        # a first and only version takes traffic from no other
+        is_watched = bool(state) or is_vacant or len({each.version for each in instances}) > 1
+        result = _tidied(api, switch(api, live, splitter, draft, state, is_watched=is_watched))
+        if not is_watched:
+            return result
     else:
         state = replace(state, settings=settings)
         _warn(preflight.check_mesh(api, resolver, state))
@@ -94,11 +103,7 @@ def roll_out(
         with termination_interrupts(hangup=True) as signals:
             output.start(state)
             result = _tidied(api, driver.run(state, signals))
-        return confirmed(api, result, is_settled=result.outcome == "succeeded")
-    result = _tidied(api, result)
-    if state is None and resolver != live and len({each.version for each in instances}) == 1:
-        return result  # the only version takes traffic from no other
-    return confirmed(api, result, is_settled=state is None and resolver == live)
+    return confirmed(api, result, is_settled=result.outcome == "succeeded")
 
 
 def undo(api: ServiceAPI, output: Output, *, old: str) -> Result:
@@ -118,7 +123,7 @@ def undo(api: ServiceAPI, output: Output, *, old: str) -> Result:
             "Name the version with -to=VERSION -steps=100.",
         )
     result = roll_out(api, output, {}, old=old, new=target, steps=AT_ONCE)
-    if result.code != "switched" and result.is_confirmed:
+    if result.outcome == "rolled-back" or (result.code != "switched" and result.is_confirmed):
         return result
     what = "it" if result.is_confirmed else "the traffic"
     return result._replace(reason=f"{result.reason}; another -undo would give {what} back")
@@ -145,32 +150,21 @@ def abort(api: ServiceAPI, output: Output) -> Result:
     return confirmed(api, _tidied(api, Result("succeeded", "aborted", reason)))
 
 
-def _switch(
+def _has_lost_its_pods(
     api: ServiceAPI,
-    live: ServiceResolver,
+    resolver: ServiceResolver,
     splitter: ServiceSplitter | None,
-    draft: Draft,
-    state: RolloutState | None,
-) -> Result:
-    """Move the traffic without measuring it. There is no ``state`` for a first version."""
-    resolver, old, new = draft.resolver, state.old if state else "", draft.new
-    _warn(preflight.check_switch(api, resolver, old=old, new=new))
-    reason = f"{release.label(resolver, new)} has the traffic"
-    reason += f" that {release.label(resolver, old)} had" if old else ""
-    result, writer = Result("succeeded", "switched", reason), SplitterWriter(api, splitter)
-    if splitter is None or state is None:
-        entries.write_resolver(api, live, versions.released(resolver, splitter, old=old, new=new))
-        try:
-            writer.read()
-        except Changed:
-            reason = "someone else has written a service-splitter meanwhile, which now decides"
-            return Result("stopped", "changed", reason, is_abortable=False)
-        return result
-    entries.write_resolver(api, live, resolver)
-    state = replace(state, steps=AT_ONCE, step=100)
-    final = weights.finished(weights.at_step(api.service, splitter, state), state)
-    writer.write(final)
-    return completed(api, final, result, old=old, new=new)
+    instances: Sequence[Instance],
+) -> bool:
+    """Whether calls to a Service go to all ready pods, because the current version has none."""
+    current = resolver.default_subset
+    return (
+        splitter is None
+        and current in release.generated(resolver)
+        and any(each.kind == "pod" and each.is_healthy for each in instances)
+        and not api.healthy(resolver.subsets[current])
+        and not api.has_hidden_instances
+    )
 
 
 def _tidied(api: ServiceAPI, result: Result) -> Result:

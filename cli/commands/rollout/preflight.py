@@ -30,7 +30,7 @@ from . import weights
 from .analysis import MIN_BAD
 from .output import SWITCH_ADVICE
 from .service_api import ServiceAPI
-from .versions import VISIBILITY, Draft
+from .versions import UNVERSIONED, VISIBILITY, Draft, how_to_start
 
 
 def checked(settings: Settings) -> Settings:
@@ -226,10 +226,13 @@ def _require_healthy(
             "may read",
             f"At least one instance of {api.service} is hidden. {VISIBILITY}",
         )
-    other = "" if subset in release.generated(resolver) else ", or correct the subset's Filter"
+    start = "Start one, or correct the subset's Filter."
+    if version := release.generated(resolver).get(subset):
+        is_plain = version != UNVERSIONED and ", " not in version
+        start = how_to_start(version, api.instances(Subset())) if is_plain else "Start one."
     raise Failure(
         f"Error: {release.label(resolver, subset)} has no healthy instance in the mesh",
-        *advice or [f"Start one{other}. {VISIBILITY}"],
+        *advice or [f"{start} {VISIBILITY}"],
     )
 
 

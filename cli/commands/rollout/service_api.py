@@ -18,7 +18,7 @@ from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
 from lictor.connect.traffic.breakdown import Breakdown
 
-from .versions import Instance
+from .versions import Instance, kind_of
 
 REQUEST_TIMEOUT: Final = 15.0
 RETRY_TIMEOUT: Final = 60.0
@@ -103,6 +103,7 @@ class ServiceAPI:
                     f"{row['Node']['Node']}/{row['Service']['ID']}",
                     (row["Service"].get("Meta") or {}).get("version", ""),
                     all(check["Status"] in healthy for check in row["Checks"]),
+                    kind_of(row["Service"].get("Meta") or {}),
                 )
                 for row in response.value()
             ]

@@ -88,7 +88,7 @@ class Step:
         last, self._last = self._last or reading, reading
         known = self.new.requests
         for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
-            _add(sample, _row(last, subset), _row(reading, subset))
+            add_growth(sample, _row(last, subset), _row(reading, subset))
         self._max_old_open = max(self._max_old_open, self._old.open)
         decision = analyze(self.reference, self.new, self._recent(now), self._early, self._settings)
 
@@ -165,7 +165,7 @@ def _row(reading: Breakdown, subset: str) -> BreakdownRow | None:
     return next((row for row in local if row.subset == subset), None)
 
 
-def _add(sample: Sample, before: BreakdownRow | None, after: BreakdownRow | None) -> None:
+def add_growth(sample: Sample, before: BreakdownRow | None, after: BreakdownRow | None) -> None:
     """Add the growth of a row's counters. Those of a new row or epoch have started from 0."""
     sample.open = after.open if after else 0
     if after is None:

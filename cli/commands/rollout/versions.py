@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery import release
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
+from lictor.connect.records import CONTAINER_NAME, POD_NAME
 from lictor.process.errors import Failure
 
 from . import weights
@@ -21,6 +22,16 @@ MAX_STEM: Final = 40
 MAX_LABEL_BYTES: Final = 512
 """The limit of a value in ``Meta``."""
 
+Kind: TypeAlias = Literal["pod", "container", "program"]
+
+HOW_TO_START: Final[dict[Kind, str]] = {
+    "pod": "a pod with the annotation lictor.meta.version: {0} or the label "
+    "app.kubernetes.io/version: {0}",
+    "container": "a container with the label lictor.meta.version: {0}",
+    "program": "a program with `lictor run -meta=version={0}`",
+}
+"""By the kind of instance, with the version as its argument."""
+
 
 class Instance(NamedTuple):
     """An instance in the mesh."""
@@ -30,6 +41,21 @@ class Instance(NamedTuple):
     version: str
     """Empty if its ``Meta`` has none."""
     is_healthy: bool
+    kind: Kind
+
+
+def kind_of(meta: Mapping[str, str]) -> Kind:
+    """The kind of the instance that has this ``Meta``."""
+    if POD_NAME in meta:
+        return "pod"
+    return "container" if CONTAINER_NAME in meta else "program"
+
+
+def how_to_start(version: str, instances: Sequence[Instance]) -> str:
+    """The advice to start ``version`` like ``instances``, or in any way if there are none."""
+    kinds = {each.kind for each in instances} or HOW_TO_START.keys()
+    ways = (text.format(version) for kind, text in HOW_TO_START.items() if kind in kinds)
+    return f"Start {', or '.join(ways)}."
 
 
 class Draft(NamedTuple):
@@ -47,10 +73,12 @@ def draft(
     *,
     old: str,
     new: str,
+    is_vacant: bool,
 ) -> Draft:
     """Find or make the subsets of the versions ``new`` and ``old``, which may be empty.
 
     If traffic still goes to all instances, the other versions together become the default subset.
+    The same holds if the default subset ``is_vacant``: it has no pod, so all pods get its calls.
 
     Raises:
         Failure: a version is unknown.
@@ -59,7 +87,10 @@ def draft(
     if old:
         resolver, old = _subset_for(resolver, old, instances)
     version = release.generated(resolver).get(new)
-    if version is not None and "" in weights.shares(splitter, resolver):
+    is_vacant = is_vacant and resolver.default_subset not in {old, new}
+    if version is not None and (is_vacant or "" in weights.shares(splitter, resolver)):
+        if is_vacant:
+            resolver = release.with_meta(resolver, {release.PREVIOUS_KEY: resolver.default_subset})
         others = [each for each in instances if (each.version or UNVERSIONED) != version]
         if not old and any(each.is_healthy for each in others):
             resolver, old = _with_subset(resolver, {each.version for each in others})
@@ -101,7 +132,7 @@ def _subset_for(
         raise Failure(
             f"Error: {resolver.name} has no instance in the mesh with the version {version}"
             + f"; its versions and subsets are {', '.join(known)}" * bool(known),
-            f"Start one with -meta=version={version}. {VISIBILITY}",
+            f"{how_to_start(version, instances)} {VISIBILITY}",
         )
     return _with_subset(resolver, {running[version]})
 
@@ -109,8 +140,12 @@ def _subset_for(
 def _with_subset(
     resolver: ServiceResolver, versions: Collection[str]
 ) -> tuple[ServiceResolver, str]:
-    """Add a subset of exactly these versions, so that no later one is in it."""
+    """Find or add a subset of exactly these versions, so that no later one is in it."""
     label = ", ".join(each or UNVERSIONED for each in sorted(versions))
+    selection = " or ".join(map(_filter, sorted(versions)))
+    for name in release.generated(resolver):
+        if resolver.subsets[name].filter == selection:
+            return resolver, name
     name = stem = re.sub(r"[^a-z0-9]+", "-", label.lower())[:MAX_STEM].strip("-") or "version"
     digest = label
     if name != label:  # 1.2.0 and 1-2-0 have the same stem
@@ -119,7 +154,7 @@ def _with_subset(
         digest = sha256(digest.encode()).hexdigest()
         name = f"{stem}-{digest[:6]}"
     subset = Subset(
-        filter=" or ".join(map(_filter, sorted(versions))),
+        filter=selection,
         only_passing=resolver.subsets.get(resolver.default_subset, Subset()).only_passing,
     )
     label = label.encode()[:MAX_LABEL_BYTES].decode(errors="ignore")

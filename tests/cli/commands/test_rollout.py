@@ -370,12 +370,61 @@ def holding(agent, subset, until, **fields):
     ("flags", "subset", "codes"), [(["-steps=100"], "v1", (0, 3)), ([], "v2", (2, 2))]
 )
 def test_a_switch_and_a_rollback_wait_for_the_connections(roll_out, flags, subset, codes):
-    agent = holding(MemoryAgent(Traffic(v2=Version(errors=1))), subset, 30)
+    agent = holding(MemoryAgent(Traffic(v2=Version(errors=0.9))), subset, 30)
     code, result = roll_out(agent, *flags)
     assert (code, "Remaining" in result, agent.now) == (codes[0], False, 30)
-    agent = holding(MemoryAgent(Traffic(v2=Version(errors=1))), subset, 999)
+    agent = holding(MemoryAgent(Traffic(v2=Version(errors=0.9))), subset, 999)
     code, result = roll_out(agent, *flags)
     assert (code, result["Remaining"]) == (codes[1], [{"Subset": subset, "Open": 2}])
+
+
+def called(traffic):
+    """An agent that already has a report of the calls to ``v1``."""
+    agent = MemoryAgent(traffic)
+    agent.sleep(5)
+    return agent
+
+
+@pytest.mark.parametrize("rate", [50, 0.2])
+@pytest.mark.parametrize("new", [Version(errors=1), Version(errors=0, cancelled=1)])
+def test_a_switch_is_rolled_back_if_no_call_succeeds(roll_out, new, rate):
+    agent = called(Traffic(rate=rate, v2=new))
+    code, result = roll_out(agent, "-steps=100")
+    assert (code, result["Code"], agent.resolver["DefaultSubset"]) == (2, "no-success", "v1")
+
+
+def test_a_switch_waits_for_calls_that_are_still_connecting(roll_out):
+    agent = called(Traffic(v2=Version(hangs=1)))
+    agent.events[26] = partial(agent.traffic.versions.update, v2=Version(errors=1))
+    assert roll_out(agent, "-steps=100")[0] == 2
+
+
+def test_an_election_does_not_hide_the_failures_after_a_switch(roll_out):
+    agent = called(Traffic(v2=Version(errors=1)))
+    agent.events[16] = agent.elect
+    assert roll_out(agent, "-steps=100")[0] == 2
+
+
+@pytest.mark.parametrize(
+    ("traffic", "code"),
+    [
+        ({"rate": 0}, 0),
+        ({"v2": Version(errors=0.5)}, 0),
+        ({"v2": Version(hangs=1)}, 0),
+        (dict.fromkeys(("v1", "v2"), Version(errors=0, cancelled=1)), 0),
+        (dict.fromkeys(("v1", "v2"), Version(errors=1)), 3),
+    ],
+    ids=["quiet", "some errors", "open streams", "cancelled streams", "the old one failed too"],
+)
+def test_a_switch_stays_unless_the_old_version_is_known_to_be_better(roll_out, traffic, code):
+    agent = called(Traffic(**traffic))
+    assert (roll_out(agent, "-steps=100")[0], agent.resolver["DefaultSubset"]) == (code, "v2")
+
+
+def test_a_last_step_is_rolled_back_if_no_call_succeeds(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.events[140] = partial(agent.traffic.versions.update, v2=Version(errors=1))
+    assert (roll_out(agent)[0], agent.shares) == (2, [10, 50, 100, 0])
 
 
 def test_connections_by_another_services_redirect_fail_no_switch(roll_out):

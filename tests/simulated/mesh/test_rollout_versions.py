@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 QUICK = (*START[1:], "-steps=50,100", "-max-error-increase=20")
 variant = partial(pytest.param, marks=pytest.mark.release)
 AT_ONCE = "-steps=100"
+POD = {"pod-name": "api-1"}
 SETTINGS = {"Kind": "service-resolver", "Name": "api", "ConnectTimeout": "3s"}
 SPLITTER = {"Kind": "service-splitter", "Name": "api", "Splits": [split("v1", 100)]}
 STICKY = {"Policy": "ring_hash", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]}
@@ -145,6 +146,75 @@ async def test_a_fix_and_a_quiet_service_are_switched_at_once(cluster, team_of):
         assert AT_ONCE in (await team.run(*START)).text
         await release(team, "v2")
         assert ((await team.run("-undo")).code, await team.serving()) == (1, {"v2"})
+
+
+def fail_calls_to(team, subset, protocol="http"):
+    fields = {"destination": "api", "service": "api", "subset": subset, "protocol": protocol}
+    team.traffic.report = lambda _: [RouteCount(**fields, requests=2, failures=2)]
+
+
+@pytest.mark.parametrize(("protocol", "splits"), [("tcp", None), ("http", [split("v1", 100)])])
+@secured()
+async def test_a_switch_without_a_successful_call_is_undone(cluster, team_of, protocol, splits):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v0")
+        await release(team, "v1")
+        if splits:
+            await team.write("splitter", Splits=splits)
+        before = await team.resolver(), await team.splitter()
+        await team.start("v2")
+        fail_calls_to(team, "v2", protocol)
+        done = await team.run("-to=v2", AT_ONCE)
+        assert (done.code, await team.resolver(), await team.splitter()) == (2, *before), done.text
+        if not splits:
+            found = await cluster.get("c", "/v1/lictor/traffic/history/api", token=team.token)
+            last = found["Rollouts"][-1]
+            assert (last["Old"], last["New"], last["Outcome"]) == ("v1", "v2", "rolled-back")
+
+
+@secured()
+async def test_a_failed_switch_does_not_go_back_to_a_stopped_version(cluster, team_of):
+    async with team_of(cluster) as team:
+        await team.stop_instance("v1")
+        fail_calls_to(team, "v2")
+        assert ((await team.run("-to=v2", AT_ONCE)).code, await team.serving()) == (3, {"v2"})
+
+
+@pytest.mark.parametrize(
+    ("others", "new", "end"), [([], GOOD, (0, {"v3"})), (["v1"], BAD, (2, {"v1"}))]
+)
+@secured()
+async def test_a_rollout_starts_although_the_current_version_has_no_pod(
+    cluster, team_of, others, new, end
+):
+    async with team_of(cluster, bare=True) as team:
+        for version in ("v1", "v2"):
+            await release(team, version)
+        for version in ("v1", "v2"):
+            await team.stop_instance(version)
+        await team.start("v3", *others, meta=POD)
+        assert (await team.run("-to=v2")).code == 1
+        team.traffic.versions["v3"] = new
+        done = await team.run("-to=v3", *QUICK)
+        assert (done.code, await team.serving()) == end, done.text
+        assert (await team.resolver())["Subsets"].keys() == {"v2", *end[1]}
+
+
+@pytest.mark.parametrize(
+    ("meta", "named"),
+    [
+        (POD, ["lictor.meta.version", "app.kubernetes.io/version"]),
+        ({"external-docker-name": "api-1"}, ["lictor.meta.version"]),
+        ({}, ["-meta=version"]),
+    ],
+)
+@secured()
+async def test_an_unknown_version_is_told_how_its_instances_get_one(cluster, team_of, meta, named):
+    async with team_of(cluster, bare=True) as team:
+        await team.start("", meta=meta)
+        text = (await team.run("-to=v2")).text
+    ways = ("lictor.meta.version", "app.kubernetes.io/version", "-meta=version")
+    assert [way for way in ways if way in text] == named
 
 
 @pytest.mark.parametrize("writes", [4, *map(variant, (1, 2, 3, 5, 6))])
