@@ -25,6 +25,7 @@ from . import (
     mesh,
     migration,
     outcomes,
+    pods,
     programs,
     quota,
     remote_upstreams,
@@ -50,6 +51,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "raft-no-leader": cluster.no_leader,
         "raft-quorum-margin": cluster.quorum_margin,
         "raft-even-voters": cluster.even_voters,
+        "servers-share-node": pods.servers_on_one_node,
         "raft-frequent-elections": infrastructure.frequent_elections,
         "server-unreachable": cluster.unreachable_servers,
         "server-lagging": cluster.lagging_servers,
@@ -104,6 +106,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "instance-loopback-only": programs.loopback_instances,
         "env-restart-stopped": programs.stopped_restarts,
         "docker-mesh-problem": programs.docker_meshes,
+        "pod-mesh-problem": pods.pod_meshes,
         "external-check-not-run": external.unmonitored_checks,
         "kubernetes-not-synced": kubernetes.stopped_syncs,
         "kubernetes-service-problem": kubernetes.unsynced_services,
@@ -129,6 +132,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "traffic-denied": traffic.denied_edges,
         "container-label-denied": traffic.denied_by_labels,
         "rollout-abandoned": rollouts.abandoned,
+        "rollout-version-gone": rollouts.versions_without_pods,
     },
     "datacenters": {
         "datacenter-unreachable": federation.unreachable_datacenters,
@@ -149,6 +153,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
 _CATALOG: Final[tuple[Resource, ...]] = ("service", "node")
 
 READS: Final[dict[str, tuple[Resource, ...]]] = {
+    "servers-share-node": _CATALOG,
     "history-short": ("operator",),
     "member-failed": ("node",),
     "path-failing": ("node",),
@@ -160,6 +165,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "instance-loopback-only": _CATALOG,
     "env-restart-stopped": _CATALOG,
     "docker-mesh-problem": _CATALOG,
+    "pod-mesh-problem": _CATALOG,
     "instance-open": _CATALOG,
     "external-check-not-run": _CATALOG,
     "kubernetes-not-synced": _CATALOG,
@@ -183,6 +189,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "traffic-denied": (*_CATALOG, "intentions"),
     "container-label-denied": (*_CATALOG, "intentions"),
     "rollout-abandoned": ("service",),
+    "rollout-version-gone": _CATALOG,
 }
 """The checks of lists that ACLs filter. Each passes only if the token reads all of these."""
 

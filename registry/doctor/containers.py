@@ -14,16 +14,19 @@ from lictor.registry.model.records import CheckServiceNode
 
 from .calls import PROXY
 from .cluster import first_names
-from .facts import Facts, Finding, error, known, warning
+from .facts import Facts, Finding, Unknown, error, known, warning
 from .mesh import require_all_proxies
+from .pods import PROXY_LOG
 
 NOT_LISTENING: Final = (
     "Let the program listen at that port, and not only on loopback, or correct the caller's port."
 )
 NOT_ADMITTED: Final = (
     "If the port is in its lictor.closed, or it has lictor.port: none, remove that or "
-    "correct the caller's port. Otherwise read the logs of the program and its sidecar."
+    "correct the caller's port. Otherwise read the program's log, and {proxy_log}."
 )
+PROXY_LOGS: Final = {"container": "that of its host's proxy", "pod": PROXY_LOG}
+"""By the kind of unit."""
 
 
 class Container(NamedTuple):
@@ -66,7 +69,7 @@ class AllowLabels:
             proxy, meta = service.proxy, service.meta or {}
             if service.kind == PROXY:
                 allow_list = AllowList.of_proxy(proxy.config or {}, meta, proxy.local_service_port)
-                container = meta.get(CONTAINER_NAME, service.id)
+                container = meta.get(CONTAINER_NAME) or meta.get(POD_NAME, service.id)
                 self._lists[proxy.destination_service_name.lower()].append((container, allow_list))
             elif service.connect.native:
                 self._lists[service.name.lower()].append((service.id, None))
@@ -99,6 +102,12 @@ class AllowLabels:
         )
 
 
+def pod_services(facts: Facts) -> set[str]:
+    """The services that have a pod, as far as the instances are known."""
+    instances = () if isinstance(facts.instances, Unknown) else facts.instances
+    return {each.service for each in containers_in(instances) if each.kind == "pod"}
+
+
 def relabelling(containers: Sequence[Container]) -> str:
     """The advice for ``containers`` whose calls their declared protocol breaks; empty for none."""
     if not containers:
@@ -112,7 +121,7 @@ def relabelling(containers: Sequence[Container]) -> str:
 
 
 def failing_ports(facts: Facts) -> Iterator[Finding]:
-    """Calls to the ports of containers get through."""
+    """Calls to the ports of containers and pods get through."""
     by_id = {(it.node, it.sidecar.service.id): it for it in containers_in(known(facts.instances))}
     errors: dict[tuple[str, str, int, bool], dict[str, str]] = defaultdict(dict)
     for proxy in metered(known(facts.proxies)) if by_id else ():
@@ -131,15 +140,14 @@ def failing_ports(facts: Facts) -> Iterator[Finding]:
             )
         else:
             callers = first_names(list(by_caller))
-            yield error(
-                called.service, f"calls from {callers} to {place} fail: {why}", NOT_ADMITTED
-            )
+            fix = NOT_ADMITTED.format(proxy_log=PROXY_LOGS[called.kind])
+            yield error(called.service, f"calls from {callers} to {place} fail: {why}", fix)
     if by_id:
         require_all_proxies(facts)
 
 
 def open_public_ports(facts: Facts) -> Iterator[Finding]:
-    """No public port of a container undoes a deny."""
+    """No public port of a container or pod undoes a deny."""
     containers = [it for it in containers_in(known(facts.instances)) if _ports(it, PUBLIC_PORTS)]
     rules: dict[str, list[Rule]] = defaultdict(list)
     for rule in metered(known(facts.intentions)) if containers else ():

@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Target
 from lictor.connect.discovery.config_entries import WILDCARD, TerminatingGateway
+from lictor.connect.records import POD_NAME
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, apply_filter
 from lictor.registry.limits.budget import metered
@@ -27,6 +28,8 @@ class DeadEnd(NamedTuple):
 
     kind: Literal["missing", "subset", "unhealthy"]
     cause: str
+    has_pods: bool = False
+    """Whether all instances of its service are pods."""
 
 
 class Catalog:
@@ -56,6 +59,19 @@ class Catalog:
         version = release.generated(resolver).get(target.service_subset) if resolver else None
         return _named(target, home, version)
 
+    def pods_instead(self, branch: Branch) -> list[CheckServiceNode]:
+        """The ready pods that take the calls to a Service for ``branch``, which is a dead end.
+
+        They do so only in place of a version that a rollout chose.
+        """
+        target = branch.targets[0]
+        resolver = self._entries.resolver(target.service)
+        is_version = resolver is not None and target.service_subset in release.generated(resolver)
+        if not is_version or branch.chosen_by.startswith("service-router/"):
+            return []
+        instances = metered(self._meshed.get(target.service.lower(), ()))
+        return [each for each in instances if _is_pod(each) and is_healthy(each)]
+
     def dead_end(self, target: Target) -> DeadEnd | None:
         """Why ``target`` has no healthy endpoint; ``None`` if it has one."""
         if target.id not in self._results:
@@ -64,7 +80,10 @@ class Catalog:
 
     def _check(self, target: Target) -> DeadEnd | None:
         name = target.service.lower()
-        direct = _among(self._meshed.get(name, ()), target)
+        instances = self._meshed.get(name, ())
+        direct = _among(instances, target)
+        if direct is not None and instances and all(map(_is_pod, instances)):
+            direct = direct._replace(has_pods=True)
         gateways = self._gateways.get(name) or self._gateways.get(WILDCARD)
         if direct is None or not gateways:
             return direct
@@ -125,6 +144,10 @@ def _fix(branch: Branch, end: DeadEnd) -> str:
         "subset": "Start an instance whose sidecar's registration matches the filter",
         "unhealthy": "Start an instance and its sidecar, or correct their checks",
     }[end.kind]
+    if end.has_pods:
+        fix = "Make a pod ready"
+        if target.service_subset:
+            fix += " whose version or lictor.meta annotations match the subset's filter"
     if not branch.chosen_by:
         return f"{fix}."
     fix += f". Or change {branch.chosen_by}, which sends the traffic there"
@@ -133,6 +156,10 @@ def _fix(branch: Branch, end: DeadEnd) -> str:
         command = command_line("lictor rollout {} -to=VERSION -steps=100", target.service)
         fix += f": `{command}` moves it to a healthy version"
     return f"{fix}."
+
+
+def _is_pod(instance: CheckServiceNode) -> bool:
+    return POD_NAME in (instance.service.meta or {})
 
 
 def _among(instances: Sequence[CheckServiceNode], target: Target) -> DeadEnd | None:

@@ -12,7 +12,7 @@ from lictor.registry.limits.budget import metered
 from lictor.shell import command_line, quote
 
 from .calls import Branch, Call, backends, branches, implied_upstreams, upstreams
-from .containers import containers_in
+from .containers import containers_in, pod_services
 from .dead_ends import Catalog, Fault, fault_of
 from .facts import (
     Facts,
@@ -105,6 +105,8 @@ def dead_upstreams(facts: Facts) -> Iterator[Finding]:
     nodes: dict[str, set[str]] = defaultdict(set)
     for container in containers_in(known(facts.instances)):
         nodes[container.service].add(container.node)
+    pods = pod_services(facts)
+    catalog = Catalog(known(facts.entries), known(facts.instances) if pods else ())
     for call, branch, fault in _dead_ends(facts, sorted({*declared, *implied_upstreams(facts)})):
         if (
             fault.end.kind == "unhealthy"
@@ -112,6 +114,10 @@ def dead_upstreams(facts: Facts) -> Iterator[Finding]:
             and nodes[call.source] & nodes[branch.targets[0].service]
         ):
             continue  # a container's neighbors call it while no instance is healthy
+        is_local = branch.targets[0].datacenter == facts.datacenter
+        is_by_pod = call.source in pods and call not in declared
+        if is_by_pod and is_local and not fault.has_failed_over and catalog.pods_instead(branch):
+            continue  # its calls to a Service work, as rollout-version-gone says
         if call not in declared or not _is_not_found(call, branch, fault):
             yield _finding(call, fault)
     for instance in metered(known(facts.instances)):

@@ -13,7 +13,6 @@ from lictor.connect.records import (
     LOOPBACK_NOTE,
     OLD_UNIT_NOTE,
     OPEN_NOTE,
-    POD_MESH_SERVICE,
     READY_CHECK,
     RUN_PREFIX,
 )
@@ -119,18 +118,11 @@ def stopped_restarts(facts: Facts) -> Iterator[Finding]:
 
 
 def docker_meshes(facts: Facts) -> Iterator[Finding]:
-    """Each sync of a mesh runs, and has no problem with a container or a pod."""
+    """Each Docker sync of a mesh runs, and has no problem with a container."""
     for it in metered(known(facts.instances)):
         own = (each for each in it.checks if each.check_id == it.service.id)
-        is_pods = it.service.name == POD_MESH_SERVICE
-        for check in own if is_pods or it.service.name == DOCKER_MESH_SERVICE else ():
-            if check.status == "critical" and is_pods:
-                yield warning(
-                    it.node.name,
-                    "its sync of pods does not report, so its pods may not find newer ones",
-                    "Read the log of the container sync in the agent's pod on that node.",
-                )
-            elif check.status == "critical":
+        for check in own if it.service.name == DOCKER_MESH_SERVICE else ():
+            if check.status == "critical":
                 deregister = command_line("lictor services deregister -id={}", it.service.id)
                 yield warning(
                     it.node.name,
@@ -143,7 +135,7 @@ def docker_meshes(facts: Facts) -> Iterator[Finding]:
                 for line in metered(check.notes.splitlines()):
                     container, _, reason = line.partition(": ")
                     finding = error if Gap.parse(line) else warning
-                    fix = f"See docs/reference/{'pods.md' if is_pods else 'docker.md#the-mesh'}."
+                    fix = "See docs/reference/docker.md#the-mesh."
                     yield finding(f"{container} on {it.node.name}", reason, fix)
 
 

@@ -18,10 +18,18 @@ from lictor.shell import command_line, quote
 
 from .calls import ListedEntries, backends, branches, upstreams
 from .cluster import MAX_NAMES, first_names
-from .containers import AllowLabels, Container, containers_in, failing_ports, relabelling
+from .containers import (
+    AllowLabels,
+    Container,
+    containers_in,
+    failing_ports,
+    pod_services,
+    relabelling,
+)
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
+from .pods import PROXY_LOG
 
 MIN_REQUESTS: Final = 3
 """Fewer failures or denials on an edge are no finding."""
@@ -38,8 +46,14 @@ REQUESTS_DENIED: Final = (
 )
 CONNECTIONS_DENIED: Final = (
     "HTTP permissions and JWT requirements deny all plain TCP, which includes every port of a "
-    "container but the declared one. If the caller needs that, give the intention an Action."
+    "container or pod but the declared one. If the caller needs that, give the intention an Action."
 )
+
+OUTSIDE_THE_MESH: Final = (
+    "Its sidecar's log has the address and port of each. A container that is stopped, or has no "
+    "label lictor.mesh, is outside the mesh too."
+)
+OUTSIDE_THE_POD_MESH: Final = f"For the address and port of each, read {PROXY_LOG}."
 
 NO_PATHS: Final = "not seen, Envoy and gRPC do not report all failed connections"
 
@@ -66,7 +80,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     denied = {
         it.source: it for it in metered(known(facts.traffic).edges) if it.denied >= MIN_REQUESTS
     }
-    places = _places(facts) if failing else {}
+    places, pods = (_places(facts), pod_services(facts)) if failing else ({}, set())
     entries = ListedEntries(() if isinstance(facts.entries, Unknown) else facts.entries)
     for subject, edge in sorted(failing, key=lambda it: it[0] not in causes):
         count = f"{edge.failures} of {_recent(edge)} failed"
@@ -85,8 +99,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             yield error(
                 edge.source,
                 f"it calls addresses outside the mesh, and {count}",
-                "Its sidecar's log has the address and port of each. A container that is stopped, "
-                "or has no label lictor.mesh, is outside the mesh too.",
+                OUTSIDE_THE_POD_MESH if edge.source in pods else OUTSIDE_THE_MESH,
             )
         elif onward := denied.get(edge.destination):
             caller, callee = onward.source, onward.destination
@@ -175,8 +188,9 @@ def denied_edges(facts: Facts) -> Iterator[Finding]:
 
 
 def denied_by_labels(facts: Facts) -> Iterator[Finding]:
-    """The labels of containers admit the calls that services make or declare."""
+    """The lictor.allow of containers and pods admits the calls that services make or declare."""
     rules, labels = RuleIndex(facts), AllowLabels(known(facts.instances))
+    pods = pod_services(facts)
     reported: set[tuple[str, str]] = set()
     for call, branch in branches(facts, [*upstreams(facts), *backends(facts)]):
         target = branch.targets[0]
@@ -185,7 +199,9 @@ def denied_by_labels(facts: Facts) -> Iterator[Finding]:
         if refusal.reason and target.datacenter == facts.datacenter and pair not in reported:
             reported.add(pair)
             yield (error if refusal.is_total else warning)(
-                " => ".join(pair), f"the declared call is denied: {refusal.reason}", _add(*pair)
+                " => ".join(pair),
+                f"the declared call is denied: {refusal.reason}",
+                _add(*pair, pods),
             )
     for edge in metered(known(facts.traffic).edges):
         pair = (edge.source, edge.destination)
@@ -197,14 +213,15 @@ def denied_by_labels(facts: Facts) -> Iterator[Finding]:
         if reason and verdict.access.allows_any:
             reported.add(pair)
             cause = f"{edge.denied} of {_recent(edge)} were denied: {reason}"
-            yield warning(" => ".join(pair), cause, _add(*pair))
+            yield warning(" => ".join(pair), cause, _add(*pair, pods))
     _require_all_edges(facts)
 
 
-def _add(source: str, destination: str) -> str:
+def _add(source: str, destination: str, pods: set[str]) -> str:
+    key, units = ("annotation", "pods") if destination in pods else ("label", "containers")
     return (
-        f"If {quote(source)} needs these calls, add it or its port to the label {LABEL} of "
-        f"{quote(destination)}, and create those containers again."
+        f"If {quote(source)} needs these calls, add it or its port to the {key} {LABEL} of "
+        f"{quote(destination)}, and create those {units} again."
     )
 
 
