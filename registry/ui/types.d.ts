@@ -68,6 +68,7 @@ interface ServiceSummary {
   Nodes: string[] | null;
   ProxyFor?: string[];
   JobCount?: number;
+  ExternalSources?: string[] | null;
   Unhealthy?: { Node: string; ID: string; Status: string }[];
   ChecksPassing: number;
   ChecksWarning: number;

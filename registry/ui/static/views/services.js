@@ -31,7 +31,7 @@ export function instanceLink(node, { Service, ID }, text = ID) {
 }
 
 /** @param {Row} row */
-function health({ counts, alerts, jobs, figures, InstanceCount, ChecksPassing }) {
+function health({ counts, alerts, jobs, jobNoun, figures, InstanceCount, ChecksPassing }) {
   const failing = STATUSES.filter((status) => status !== "passing" && counts[status]);
   const healthy = healthyText({ counts, InstanceCount });
   // passing checks get no green badge while the service does not work
@@ -41,7 +41,7 @@ function health({ counts, alerts, jobs, figures, InstanceCount, ChecksPassing })
     ...failing.map((status) => `${number(counts[status])} ${status}`),
     hasBadge && !failing.length && !ChecksPassing && "no checks",
     // a container that exposes no port is registered as a job, but can be called
-    jobs > 0 && `${figures?.Inbound && !InstanceCount ? number(jobs) : count(jobs, "job")} running`,
+    jobs > 0 && `${figures?.Inbound && !InstanceCount ? number(jobs) : count(jobs, jobNoun)} running`,
   ];
   return h(
     "span",
@@ -88,7 +88,7 @@ const COLUMNS = [
         serviceLink(row.Name),
         row.inMesh && badge("mesh", "info"),
         row.Kind && badge(row.Kind),
-        row.jobs > 0 && !row.InstanceCount && !row.figures?.Inbound && badge("job"),
+        row.jobs > 0 && !row.InstanceCount && !row.figures?.Inbound && badge(row.jobNoun),
         row.rolloutStep && badge(`rollout at ${row.rolloutStep}%`, "info"),
       ),
     sort: (row) => row.Name,

@@ -132,7 +132,7 @@ function follow(signal, service, query, onEnd) {
   function explained(error) {
     if (error.isDenial) return failure(error, NEEDS);
     const mayBeJob = error.status === 404 && !query.outgoing;
-    return notice("bad", error.message, mayBeJob && hint("For a job, choose the outgoing calls."));
+    return notice("bad", error.message, mayBeJob && hint("For a job or a client, choose the outgoing calls."));
   }
 
   lines(`lictor/tap/${service}`, { query, signal }, onUpdate)

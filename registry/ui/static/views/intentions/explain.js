@@ -68,7 +68,7 @@ export function explain(signal) {
         fields,
         row(field("Method", method), field("Path", path)),
         field("Headers", headers, "One on each line, as name: value."),
-        field("Port", port, "Only for a container with the label lictor.allow."),
+        field("Port", port, "Only for a container or pod with lictor.allow."),
       ],
       action: "Explain",
       command: () => lictor("intention explain", request(), source.value, destination.value),

@@ -8,7 +8,7 @@ import { symptomsOf } from "./symptoms.js";
 
 /**
  * `counts` are of instances, each with the worst status of its own, its node's and its sidecar's checks.
- * @typedef {ServiceSummary & {counts: import("../../components/badges.js").Counts, inMesh: boolean, jobs: number}} Summary
+ * @typedef {ServiceSummary & {counts: import("../../components/badges.js").Counts, inMesh: boolean, jobs: number, jobNoun: string}} Summary
  * @typedef {{title: string, tone: Tone, isUpstream?: boolean}} Alert
  * @typedef {Summary & {figures?: ServiceFigures, alerts: Alert[], rolloutStep?: number}} Row
  */
@@ -31,7 +31,7 @@ function including(summaries, names) {
 
 /**
  * One row for each service. A sidecar has none of its own: its checks count for its service. A job has only
- * a proxy, and gets a row under its own name.
+ * a proxy, and gets a row under its own name. So does a pod without a port, which is called a client.
  * @param {ServiceSummary[]} registered
  * @returns {Summary[]}
  */
@@ -50,7 +50,9 @@ function withSidecars(registered) {
     .map((each) => {
       const own = (sidecars.get(each.Name) ?? []).map((pair) => pair.sidecar);
       const jobs = own.reduce((sum, sidecar) => sum + (sidecar.JobCount ?? 0), 0);
-      return { ...each, counts: countInstances(each, own), inMesh: own.length > 0, jobs };
+      const hasPods = own.some((sidecar) => sidecar.ExternalSources?.includes("kubernetes"));
+      const jobNoun = hasPods ? "client" : "job";
+      return { ...each, counts: countInstances(each, own), inMesh: own.length > 0, jobs, jobNoun };
     });
 }
 

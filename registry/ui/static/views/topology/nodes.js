@@ -33,7 +33,7 @@ function versions({ figures }, resolver) {
  * @returns {Look}
  */
 function lookOf(row, resolver) {
-  const { counts, alerts, jobs, figures, rolloutStep, InstanceCount, Kind = "" } = row;
+  const { counts, alerts, jobs, jobNoun, figures, rolloutStep, InstanceCount, Kind = "" } = row;
   /** @type {Note[]} */
   const notes = [
     ...versions(row, resolver).map((text) => ({ text })),
@@ -46,7 +46,7 @@ function lookOf(row, resolver) {
   const main = figures?.Inbound ?? figures?.Outbound;
   const isSeenToWork = main?.Requests && !isTCP(main);
   return {
-    kind: jobs && !InstanceCount && !figures?.Inbound ? "job" : Kind.replace("-", " "),
+    kind: jobs && !InstanceCount && !figures?.Inbound ? jobNoun : Kind.replace("-", " "),
     tone: fault?.tone ?? (isSeenToWork ? "good" : "plain"),
     notes: notes.filter((each) => each.text),
   };
