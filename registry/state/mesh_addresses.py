@@ -125,7 +125,7 @@ def _is_dialed_directly(state: State, service: NodeService, name: str) -> bool:
 def _sets_dialed_directly(entry: AnyEntry | None) -> bool:
     if not isinstance(entry, ProxyDefaults | ServiceDefaults):
         return False
-    return bool(entry.transparent_proxy and entry.transparent_proxy.dialed_directly)
+    return entry.transparent_proxy.dialed_directly
 
 
 def _services_of(view: View, instance: _Addressed) -> Iterator[str]:

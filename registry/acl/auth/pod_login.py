@@ -86,9 +86,10 @@ def node_of(user: Mapping[str, Any]) -> str:
     match member(user, "extra").get(NODE_CLAIM):
         case [str(node)] if node:
             return node
-    raise PermissionDenied(
-        "the token names no node: use the projected token of a pod, on Kubernetes 1.30 or later"
-    )
+        case _:
+            raise PermissionDenied(
+                "the token names no node: use a pod's projected token, on Kubernetes 1.30 or later"
+            )
 
 
 def confirmed_account(claimed: ClaimedPod, pod: Any, *, node: str, now: float) -> PodAccount:
@@ -156,4 +157,5 @@ def _service_name(container: Mapping[str, Any]) -> str:
             except msgspec.DecodeError, RecursionError:
                 return ""
             return name if LABEL.fullmatch(name) else ""
-    return ""
+        case _:
+            return ""
