@@ -41,6 +41,8 @@ from lictor.connect.xds.resource import (
     SECRET,
     Definition,
 )
+from lictor.connect.xds.resources import tls
+from lictor.connect.xds.resources.endpoints import assignment
 from lictor.connect.xds.runtime_keys import DENIED_PEERS
 from lictor.connect.xds.traffic.denied_callers import GRACE, DeniedCallers
 from lictor.connect.xds.traffic.entries import Traffic
@@ -373,3 +375,26 @@ def test_a_changed_label_drains_the_other_ports_and_a_changed_intention_does_not
     assert listener_of("web, api:9187", replace(ALLOW, action="deny")) == before
     after = listener_of("web:9187, api:9187")
     assert not [chain for chain in before if chain.get("filters") and chain in after]
+
+
+@pytest.mark.parametrize("names", [("cart", "basket", "cart"), ()])
+def test_a_part_that_leads_to_several_services_accepts_exactly_their_identities(names):
+    endpoints = tuple(
+        Endpoint(host=f"10.0.1.{at}", port=80, identity=uri(name), priority=3 * (at == 0))
+        for at, name in enumerate(names)
+    )
+    mixed = Upstream(
+        name="cart",
+        bind=NOWHERE,
+        part="10.96.0.5:80",
+        clusters={"pods": Cluster(name="pods", sni="", endpoints=endpoints)},
+        order=("pods",),
+        neighbor_addresses=(Address(host="10.96.0.5", port=80),),
+    )
+    found = resources(parts(upstreams=(mixed,)))
+    cluster = cluster_for(found, "10.96.0.5", 80)
+    accepted = set(re.findall(r"spiffe://[^\"]+", json.dumps(cluster["transport_socket"])))
+    assert accepted == (set(map(uri, names)) or {tls.MATCH_NO_SAN["exact"]})
+    groups = assignment("c", found[ENDPOINTS, cluster["name"]].endpoints)["endpoints"]
+    sizes = [(group["priority"], len(group["lb_endpoints"])) for group in groups]
+    assert sizes == ([(0, 2), (1, 1)] if names else [])
