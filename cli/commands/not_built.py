@@ -1,4 +1,4 @@
-"""Consul's commands for features that Lictor lacks. Each says so, whatever its arguments."""
+"""Commands for features that Lictor lacks. Each says so, whatever its arguments."""
 
 from __future__ import annotations
 

@@ -49,12 +49,11 @@ def requested(
     *,
     published: Collection[Port],
     is_job: bool = False,
-    scope: str | None = None,
+    scope: str = "",
 ) -> Unit:
     """The unit that a container's labels or a pod's annotations, ``lictor_labels``, ask for.
 
     A bare name in a label means a service of the Compose project ``scope``, unless that is empty.
-    It is ``None`` for a pod, which cannot have ``lictor.allow``.
     """
     if (protocol := lictor_labels[MESH].lower()) not in PROTOCOLS:
         raise Unusable(f"{MESH} must be one of {', '.join(sorted(PROTOCOLS))}")
@@ -62,14 +61,14 @@ def requested(
     closed = _closed_ports(lictor_labels, public)
     for_mesh = {MESH, PUBLIC, CLOSED, BALANCE, "lictor.ignore"}
     rest = {key: value for key, value in lictor_labels.items() if key not in for_mesh}
-    allow_text = None if scope is None else rest.pop(ALLOW, None)
+    allow_text = rest.pop(ALLOW, None)
     if has_no_port := rest.get("lictor.port") == "none":
         del rest["lictor.port"]
     is_undeclared = len(exposed) != 1 and "lictor.port" not in rest
     if is_undeclared:
         exposed = [port for port in exposed if port not in public and port.number not in closed]
     if "lictor.service" in rest:
-        rest["lictor.service"] = labels.qualified(rest["lictor.service"], scope or "")
+        rest["lictor.service"] = labels.qualified(rest["lictor.service"], scope)
     first = [Port(0)] if has_no_port or not exposed else exposed[:1]
     request, *others = labels.requests(rest, first)
     is_job |= has_no_port
@@ -100,7 +99,7 @@ def requested(
         meta=request.meta | _public_meta(public, published),
         check=check_text if "HTTP" in check else check_text.lower(),
         check_interval=durations.parse(check.get("Interval", "5s")),
-        allow=None if allow_text is None else labels.allowed_callers(allow_text, scope or ""),
+        allow=None if allow_text is None else labels.allowed_callers(allow_text, scope),
     )
 
 

@@ -30,7 +30,6 @@ TEXT = {
     "audit verify": ("-", '{"End":{"First":0,"Last":0,"Hash":""}}\n'),
     "config write": ("-", ENTRY),
     "connect ca set-config": ("-config-file=-", '{"Provider": "consul"}\n'),
-    "connect inject": ("-image=lictor -", "{kind: ConfigMap, data: {room: café}}"),
     "host withdraw": ("-", INVITED),
     "intention create": ("-file -", '{"SourceName": "a", "DestinationName": "b"}\n'),
     "intention plan": ("-", INTENTIONS),

@@ -11,6 +11,7 @@ from lictor.cli.api.intentions import all_intentions, between, find, refuse_dupl
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.commands.base import Group
+from lictor.cli.commands.not_built import NotBuilt
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, wants_json
@@ -19,10 +20,10 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
+from lictor.registry.compat.unsupported import Feature
 
 from .envoy import envoy
 from .grpc_bootstrap import grpc_bootstrap
-from .inject import inject
 from .node_proxy import node_proxy
 from .proxy import proxy
 from .proxy_status import proxy_status
@@ -34,6 +35,10 @@ from .traffic import edges, stat, top
 CONFIGURATION: Final = "/v1/connect/ca/configuration"
 GATEWAY: Final = "ingress-gateway"
 MAX_PORT: Final = 65535
+INJECTION: Final = Feature(
+    "the Helm chart's webhook now puts pods into the mesh. Run `helm upgrade`, and then apply"
+    " your manifests without this command"
+)
 
 connect = Group(
     "connect",
@@ -52,7 +57,7 @@ connect.add_command(envoy)
 connect.add_command(proxy_status)
 connect.add_command(grpc_bootstrap)
 connect.add_command(redirect_traffic)
-connect.add_command(inject)
+connect.add_command(NotBuilt("inject", INJECTION))
 connect.add_command(set_protocol)
 connect.add_command(edges)
 connect.add_command(stat)

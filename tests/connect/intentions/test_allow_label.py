@@ -64,11 +64,6 @@ def test_an_invalid_label_is_refused_and_admits_nobody_in_a_registration(label):
     assert not admitted(rbac(f"prometheus, {label}"))
 
 
-def test_a_pod_cannot_have_the_label():
-    with pytest.raises(Unusable, match=LABEL):
-        unit("web")
-
-
 @pytest.mark.parametrize("label", ["", None, ["web"], True])
 def test_an_empty_label_or_one_that_is_no_text_admits_nobody(label):
     assert not admitted(rbac(label))

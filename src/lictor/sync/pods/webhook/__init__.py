@@ -1,0 +1,1 @@
+"""The admission webhook that puts new pods into the mesh. It needs only the API server."""
