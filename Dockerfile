@@ -51,7 +51,7 @@ COPY registry registry
 COPY src src
 RUN pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
 # Python's images have no bytecode for the standard library, so the proxy's parent would compile it before it closes a port.
-RUN python3 -c 'import lictor.connect.units.parent, lictor.run.container.node, lictor.run.pod.sidecar, \
+RUN python3 -c 'import lictor.connect.units.parent, lictor.run.container.node, lictor.run.pod.node, lictor.run.pod.relay, \
         lictor.sync.docker.main, lictor.daemon.main, docker, runpy'
 
 COPY CHANGES.md LICENSE README.md /usr/share/doc/lictor/

@@ -107,7 +107,12 @@ ALLOWED_CALLS = {
     "src/lictor/run/container/node.py": SOCKETS,
     "src/lictor/run/container/unit_network.py": {"asyncio.timeout"},
     "src/lictor/sync/listener.py": {"socket.create_server", "socket.getaddrinfo"},
-    "src/lictor/run/pod/network.py": SOCKETS | {"socket.create_server"},
+    "connect/units/pod_parent.py": SOCKETS,
+    "connect/units/pod_processes.py": SOCKETS | FILES,
+    "connect/units/relay_link.py": SOCKETS,
+    "connect/units/succession.py": SOCKETS,
+    "src/lictor/run/pod/__main__.py": SOCKETS,
+    "src/lictor/run/pod/relay.py": SOCKETS,
     # a Unix socket that knows its caller, also for commands, which have no event loop
     "src/lictor/client/http/host_tokens.py": {"socket.socket"},
     # the machine's own addresses

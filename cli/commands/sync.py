@@ -180,9 +180,16 @@ def kubernetes(agent: HTTPClient, **flags: Any) -> None:
     run_kubernetes_sync(agent.settings, **flags)
 
 
-@sync.command("pods", summary="Tell a node's sidecars about the pods", http=Http.CLIENT)
+@sync.command("pods", summary="Tell a node's proxy about the pods", http=Http.CLIENT)
 @flag("-node", TEXT, "The name of this Kubernetes node.", default="")
-@flag("-data-dir", TEXT, "The folder that the sidecars read.", default="/run/lictor-mesh/sync")
+@flag("-proxy-dir", TEXT, "The folder with the proxy's socket.", default="/run/lictor-proxy")
+@flag(
+    "-bearer-token-file",
+    TEXT,
+    "The Kubernetes token with which the proxy logs in for its pods.",
+    default="/run/login/token",
+)
+@flag("-data-dir", TEXT, "The folder that sidecars of 0.6.0 read.", default="/run/lictor-mesh/sync")
 @flag(
     "-name",
     TEXT,
@@ -193,9 +200,9 @@ def kubernetes(agent: HTTPClient, **flags: Any) -> None:
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
 @flag("-log-json", BOOL, "Log in JSON.")
 def pods(agent: HTTPClient, **flags: Any) -> None:
-    """Tell the sidecars on a Kubernetes node about the pods and Services of the mesh.
+    """Tell the proxy on a Kubernetes node about the pods and Services of the mesh.
 
-    The Helm chart runs it beside each node's agent. It only reads from Kubernetes, and needs the
+    The Helm chart runs it beside each node's proxy. It only reads from Kubernetes, and needs the
     extra k8s.
 
     $ lictor sync pods -node=worker-1

@@ -18,7 +18,9 @@ from .netlink import ACKNOWLEDGED, DUMP, ask, attribute, attributes, exchange
 LISTENING: Final = 1 << 10
 CONNECTING: Final = 1 << 2
 CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8
-"""Sets of TCP states. ``CONNECTED`` has the connections that are open in either direction."""
+CLOSING: Final = 1 << 6
+"""Sets of TCP states. ``CONNECTED`` has the connections that are open in either direction,
+and ``CLOSING`` those in ``TIME_WAIT``."""
 
 SOCK_DIAG: Final = 4
 _LIST, _DESTROY, _DELETE_TRACKING = 20, 21, 0x102

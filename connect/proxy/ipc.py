@@ -165,6 +165,20 @@ class KeyMiss(msgspec.Struct, frozen=True, tag="key-miss"):
     provider: str
 
 
+class Lookup(msgspec.Struct, frozen=True, tag="lookup"):
+    """From a worker: a pod has called an address that the snapshot lacks."""
+
+    address: Address
+
+
+class Located(msgspec.Struct, frozen=True, tag="located"):
+    """To a worker: the snapshot now has whatever ``address`` means."""
+
+    address: Address
+    is_outside: bool
+    """Whether the address is none of the mesh."""
+
+
 ToWorker: TypeAlias = (
     Configure
     | UpdateEndpoints
@@ -174,6 +188,7 @@ ToWorker: TypeAlias = (
     | DrainInbound
     | Retire
     | EndpointResult
+    | Located
 )
 FromWorker: TypeAlias = (
     Configured
@@ -187,6 +202,7 @@ FromWorker: TypeAlias = (
     | EndpointResult
     | KeyMiss
     | InboundDrained
+    | Lookup
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

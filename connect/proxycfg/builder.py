@@ -12,12 +12,13 @@ from lictor.connect.discovery import extension_scope, upgrades
 from lictor.connect.discovery.config_entries import AccessLogs, InstanceRateLimits, TransparentProxy
 
 from . import agent_responses as api
+from .endpoints import id_on_failed_node
 from .neighbors import IS_POD
 from .settings import block, merged, number, of_proxy, of_upstream, text
 from .snapshot import PERMISSIVE, TCP, Address, Bounds, Leaf, Policy, Public, Rule, Snapshot
 from .spec import QUERY, ProxySpec
 from .upstreams import Caller, upstream_of
-from .watches import AgentResponses, chain_question
+from .watches import AgentResponses, addresses_question, chain_question
 
 
 def assemble(
@@ -60,7 +61,8 @@ def assemble(
     if spec.container:
         upstreams = (msgspec.structs.replace(it, has_default_timeout=False) for it in upstreams)
     identity = ServiceIdentity(roots.trust_domain, datacenter, spec.service)
-    parts = (responses.neighbors.applied(each, identity, spec.proxy_id) for each in upstreams)
+    lost = _pods_on_failed_nodes(responses)
+    parts = (responses.neighbors.applied(each, identity, spec.proxy_id, lost) for each in upstreams)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -101,6 +103,14 @@ def assemble(
         tracing=proxies.tracing,
         container=spec.container,
     )
+
+
+def _pods_on_failed_nodes(responses: AgentResponses) -> set[str]:
+    """Their proxy IDs. Kubernetes lists such a pod as ready for most of a minute."""
+    neighbors, reader = responses.neighbors, responses.reader
+    services = neighbors.services if neighbors.frontends else ()
+    questions = (addresses_question(name, responses.datacenter) for name in services)
+    return {id_ for question in questions for id_ in reader.projected(question, id_on_failed_node)}
 
 
 def leaf_of(leaf: api.LeafCert) -> Leaf:

@@ -10,6 +10,7 @@ import msgspec
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.hosts import HOST_NAME
 from lictor.connect.records import VIRTUAL_TAGS, AddressDefinition
+from lictor.registry.model.records import SERF_HEALTH
 
 from . import agent_responses as api
 from . import mesh_gateways
@@ -103,6 +104,12 @@ def virtual_addresses(instance: api.ServiceEntry) -> tuple[str, ...]:
     """The virtual IPs among the tagged addresses of ``instance``."""
     tagged = (instance.service.tagged_addresses or {}).items()
     return tuple(each.address for tag, each in tagged if tag in VIRTUAL_TAGS and each.address)
+
+
+def id_on_failed_node(instance: api.ServiceEntry) -> str | None:
+    """The ID of ``instance``, if gossip has declared its node failed."""
+    checks = {(check.check_id, check.status) for check in instance.checks or ()}
+    return instance.service.id if (SERF_HEALTH, "critical") in checks else None
 
 
 def _wan_address(instance: api.ServiceEntry) -> tuple[str, int]:

@@ -6,7 +6,7 @@ of two hosts have the same addresses.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
 from msgspec import Struct, field, json
@@ -40,6 +40,8 @@ class ProxyFrontend(Struct, frozen=True):
     addresses: tuple[Address, ...]
     backends: tuple[Backend, ...]
     is_declared: bool
+    services: dict[str, str] = field(default_factory=dict)
+    """The service of each backend that belongs to another one, by proxy ID."""
 
 
 class Neighbors(Struct, frozen=True):
@@ -56,6 +58,8 @@ class Neighbors(Struct, frozen=True):
     """The running containers, by service."""
     frontends: dict[str, tuple[ProxyFrontend, ...]] = field(default_factory=dict)
     """By the service of their pods."""
+    followed: tuple[str, ...] | None = None
+    """For a pod: the further services that it calls. ``None`` stands for all that it may call."""
 
     @classmethod
     def parse(cls, text: str) -> Neighbors:
@@ -66,16 +70,21 @@ class Neighbors(Struct, frozen=True):
             raise AgentFailure(f"{NEIGHBORS} is invalid: {error}") from error
 
     def applied(
-        self, upstream: Upstream, caller: ServiceIdentity, caller_id: str
+        self, upstream: Upstream, caller: ServiceIdentity, caller_id: str, lost: Container[str] = ()
     ) -> Iterator[Upstream]:
-        """``upstream`` with these addresses, and its parts. The other arguments name the caller."""
+        """``upstream`` with these addresses, and its parts.
+
+        ``lost`` has the IDs of the proxies on failed nodes. The other arguments name the caller.
+        """
         if not self.services:
             yield upstream
             return
+        identity = ServiceIdentity(caller.trust_domain, caller.datacenter, upstream.name).uri
+        if self.followed is not None and upstream.name in self.services and not upstream.clusters:
+            upstream = _without_catalog(upstream, caller, identity)
         clusters = {name: self._near(each) for name, each in upstream.clusters.items()}
         upstream = replace(upstream, clusters=clusters)
         containers = self.containers.get(upstream.name, ()) if clusters else ()
-        identity = ServiceIdentity(caller.trust_domain, caller.datacenter, upstream.name).uri
         parts = [
             _part_for(each, host, upstream, is_alone=len(containers) == 1)
             for each in containers
@@ -92,7 +101,7 @@ class Neighbors(Struct, frozen=True):
         )
         yield from parts
         for frontend in self.frontends.get(upstream.name, ()) if clusters else ():
-            yield _part_behind(frontend, upstream, identity)
+            yield _part_behind(frontend, upstream, caller, lost)
         others = [each for each in containers if each.proxy_id != caller_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
@@ -118,6 +127,13 @@ def is_routed(upstream: Upstream) -> bool:
         chain.datacenter,
     )
     return bool(others or node.resolver is None or node.load_balancer or not is_whole)
+
+
+def _without_catalog(upstream: Upstream, caller: ServiceIdentity, identity: str) -> Upstream:
+    """While the servers are down, a pod still reaches the pods that Kubernetes lists."""
+    sni = f"{upstream.name}.default.{caller.datacenter}.internal.{caller.trust_domain}"
+    cluster = Cluster(name=upstream.name, sni=sni, identity=identity)
+    return replace(upstream, protocol=TCP, clusters={cluster.name: cluster}, order=(cluster.name,))
 
 
 def _part_for(container: Neighbor, host: str, whole: Upstream, *, is_alone: bool) -> Upstream:
@@ -155,23 +171,48 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
     return _as_tcp(part, endpoints, identity)
 
 
-def _part_behind(frontend: ProxyFrontend, whole: Upstream, identity: str) -> Upstream:
+def _part_behind(
+    frontend: ProxyFrontend, whole: Upstream, caller: ServiceIdentity, lost: Container[str]
+) -> Upstream:
     """The calls to a Service's port. Routes apply only if it leads to the declared port."""
+
+    def identity_of(service: str) -> str:
+        return ServiceIdentity(caller.trust_domain, caller.datacenter, service).uri
+
     part = replace(
         _as_part(whole, str(frontend.addresses[0])), neighbor_addresses=frontend.addresses
     )
     endpoints = tuple(
-        Endpoint(host=host, port=port, identity=identity, service_id=proxy_id)
+        Endpoint(
+            host=host,
+            port=port,
+            identity=identity_of(frontend.services.get(proxy_id, whole.name)),
+            service_id=proxy_id,
+            priority=int(proxy_id in lost),
+        )
         for proxy_id, host, port in frontend.backends
     )
     if not frontend.is_declared:
-        return _as_tcp(part, endpoints, identity)
-    if is_routed(whole):
-        return part
-    clusters = {
-        name: replace(cluster, endpoints=endpoints) for name, cluster in whole.clusters.items()
-    }
-    return replace(part, clusters=clusters, ejection=Ejection(max_failures=0))
+        return _as_tcp(part, endpoints, "" if frontend.services else identity_of(whole.name))
+    names = _abandoned_versions(whole) if is_routed(whole) else whole.clusters
+    clusters = {name: replace(whole.clusters[name], endpoints=endpoints) for name in names}
+    part = replace(part, clusters=whole.clusters | clusters)
+    return part if is_routed(whole) else replace(part, ejection=Ejection(max_failures=0))
+
+
+def _abandoned_versions(whole: Upstream) -> Iterator[str]:
+    """The clusters of the service's own subsets that have no ready pod, and no failover with one.
+
+    A Deployment replaces its pods, whatever version a rollout has chosen.
+    """
+    assert whole.chain is not None
+    chain = whole.chain
+    for resolver in (node.resolver for node in chain.nodes.values() if node.resolver):
+        target = chain.targets[resolver.target]
+        is_own = (target.service, target.datacenter) == (whole.name, chain.datacenter)
+        listed = (each for name in resolver.targets for each in whole.clusters[name].endpoints)
+        if is_own and target.service_subset and all(each.is_critical for each in listed):
+            yield resolver.target
 
 
 def _as_tcp(part: Upstream, endpoints: tuple[Endpoint, ...], identity: str) -> Upstream:

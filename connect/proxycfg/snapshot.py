@@ -257,6 +257,8 @@ class OwnContainer(Part, frozen=True):
     """The neighbors that the same node proxy serves, by proxy ID."""
     awaited: tuple[str, ...] = ()
     """The addresses of neighbors that are starting. A call to one waits."""
+    follows_calls: bool = False
+    """Whether the snapshot has only the services that were called, as a pod's does."""
 
 
 class Upstream(Part, frozen=True):

@@ -198,7 +198,7 @@ class ConfigWatcher:
     def set_neighbors(self, neighbors: Neighbors) -> None:
         """Replace the containers that a transparent proxy's application can call."""
         if neighbors != self._neighbors:
-            self._neighbors = neighbors
+            self._neighbors, self.is_loaded = neighbors, False
             self._watches.changed.set()
 
     async def run(self) -> None:
@@ -313,8 +313,15 @@ class ConfigWatcher:
         if not known.transparent:
             return
         question = Question(f"/v1/internal/ui/service-topology/{service}")
-        if topology := self._watches.read(question, api.Topology):
-            known.callable_services = topology.upstreams or ()
+        followed = known.neighbors.followed
+        if followed == ():
+            known.callable_services = ()
+        elif topology := self._watches.read(question, api.Topology):
+            known.callable_services = tuple(
+                each
+                for each in topology.upstreams or ()
+                if followed is None or each.name in followed
+            )
         known.destinations = {
             each.name: external.addresses(entry.destination)
             for each in known.callable_services

@@ -21,13 +21,19 @@ from typing import Final
 from lictor.client.http.agent_socket import grpc_socket
 from lictor.process.interpreter import python_command
 
+from .control import Process
 from .link import MAX_BYTES
-from .model import TOKEN_PATH
+from .model import BEARER_PATH, LOGINS_PATH, RETIRE_TIMEOUT, TOKEN_PATH
 from .namespace import entered
 
 PROXY_MODULE: Final = "lictor.run.container.node"
+POD_PROXY_MODULE: Final = "lictor.run.pod.node"
 PROXY_USER: Final = 60087
+POD_PROXY_USER: Final = 60090
+"""The chart's servers and agents are the user 60087, and so could be read through ``/proc``."""
 SHARED_FOLDER, _, TOKEN_FILE = TOKEN_PATH.rpartition("/")
+BEARER_FILE: Final = BEARER_PATH.rpartition("/")[2]
+LOGINS_FOLDER: Final = LOGINS_PATH.rpartition("/")[2]
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NO_NEW_PRIVS: Final = 38
 SO_SNDBUFFORCE: Final = 32
@@ -39,9 +45,14 @@ _prctl: Final = ctypes.CDLL(None).prctl
 
 
 class Children:
-    """Starts children in a folder below ``private``. Methods raise OSError."""
+    """Starts children in a folder below ``private``. Methods raise OSError.
 
-    def __init__(self, private: Path) -> None:
+    With ``serves_pods``, only the proxy reads the node's tokens. It logs in for each Envoy.
+    """
+
+    def __init__(self, private: Path, *, serves_pods: bool = False) -> None:
+        self._serves_pods = serves_pods
+        self.proxy_user = POD_PROXY_USER if serves_pods else PROXY_USER
         self._folder = private / "proxy"
         self._folder.mkdir(exist_ok=True)
         self._folder.chmod(0o755)
@@ -49,14 +60,21 @@ class Children:
             shutil.rmtree(leftover)
         if not (self._folder / TOKEN_FILE).exists():
             self.write_token("")
+        if serves_pods:
+            (self._folder / LOGINS_FOLDER).mkdir(exist_ok=True)
+            os.chown(self._folder / LOGINS_FOLDER, self.proxy_user, 0)
         _prctl(PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
-    def write_token(self, token: str) -> None:
-        """Replace the token that the children follow, if it differs."""
-        path, temporary = self._folder / TOKEN_FILE, self._folder / f"{TOKEN_FILE}.new"
+    def write_token(self, token: str, name: str = TOKEN_FILE) -> None:
+        """Replace a token that the children follow, if it differs."""
+        path, temporary = self._folder / name, self._folder / f"{name}.new"
         if not path.exists() or path.read_text() != token:
+            temporary.touch(0o600)
             temporary.write_text(token)
-            temporary.chmod(0o644)
+            if self._serves_pods:
+                os.chown(temporary, self.proxy_user, 0)
+            else:
+                temporary.chmod(0o644)
             temporary.replace(path)
 
     def start_proxy(self, agent_socket: str) -> tuple[subprocess.Popen[bytes], socket.socket]:
@@ -67,30 +85,34 @@ class Children:
                 with suppress(PermissionError):  # in a user namespace; the default suits most
                     end.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, MAX_BYTES)
             ours.settimeout(0.0)
-            arguments = "-m", PROXY_MODULE, str(theirs.fileno()), agent_socket
-            return _start(arguments, None, PROXY_USER, self._folder, [theirs.fileno()]), ours
+            module = POD_PROXY_MODULE if self._serves_pods else PROXY_MODULE
+            arguments = "-m", module, str(theirs.fileno()), agent_socket
+            return _start(arguments, None, self.proxy_user, self._folder, [theirs.fileno()]), ours
 
     def start_envoy(
-        self, name: str, proxy_id: str, agent_socket: str, *, network: int, user: int
+        self, process: Process, proxy_id: str, agent_socket: str, *, network: int, user: int
     ) -> subprocess.Popen[bytes]:
-        """Start an Envoy in ``network``. Its admin API is a socket in a folder called ``name``."""
-        folder = self._folder / f"envoy-{name}"
+        """Start an Envoy in ``network``. Its admin API is a socket in a folder of its own."""
+        token, drain_timeout = TOKEN_FILE, 1.0
+        if self._serves_pods:
+            token, drain_timeout = f"{LOGINS_FOLDER}/{process.login_file(proxy_id)}", RETIRE_TIMEOUT
+        folder = self._folder / f"envoy-{process.pid}"
         folder.mkdir(exist_ok=True)
         os.chown(folder, 0, user)
         folder.chmod(0o770)
         arguments = (
             *("-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),
-            *(f"-http-addr=unix://{agent_socket}", f"-token-file={SHARED_FOLDER}/../{TOKEN_FILE}"),
+            *(f"-http-addr=unix://{agent_socket}", f"-token-file={SHARED_FOLDER}/../{token}"),
             f"-grpc-addr=unix://{grpc_socket(agent_socket)}",
-            *(f"-admin-bind=unix://{SHARED_FOLDER}/admin", "-drain-timeout=1s"),
+            *(f"-admin-bind=unix://{SHARED_FOLDER}/admin", f"-drain-timeout={drain_timeout:g}s"),
             *("--", "--concurrency", "1", "--log-level", "error"),
         )
         return _start(arguments, network, user, folder)
 
-    def remove_envoy_folder(self, name: str) -> None:
+    def remove_envoy_folder(self, process: Process) -> None:
         """Remove what an Envoy that has ended leaves behind."""
         with suppress(FileNotFoundError):
-            shutil.rmtree(self._folder / f"envoy-{name}")
+            shutil.rmtree(self._folder / f"envoy-{process.pid}")
 
 
 def _start(

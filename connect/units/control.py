@@ -30,6 +30,9 @@ HOLD_LEASE: Final = 4.5
 """Seconds after a :class:`Desired` for which the parent holds back calls to new containers."""
 RENEWAL: Final = b"\n"
 """The request that only renews the hold. It has no answer."""
+SYNC_SOCKET: Final = "sync.sock"
+RELAY_SOCKET: Final = "probes.sock"
+"""In the data directory of a parent for pods: the sockets for its sync, and for the relay."""
 
 
 class Process(Struct, frozen=True):
@@ -39,6 +42,10 @@ class Process(Struct, frozen=True):
     """The container's ID. The process's control group must have ``cgroup`` in its path."""
     pid: int
     cgroup: str
+
+    def login_file(self, proxy_id: str) -> str:
+        """The name of the file with the token of this start of a pod."""
+        return f"{self.container}-{self.pid}-{proxy_id}"
 
 
 class PlacedUnit(Struct, frozen=True):
@@ -65,6 +72,10 @@ class Desired(Struct, frozen=True, kw_only=True):
     """The containers without the label. The parent lifts their hold, and never enters them."""
     foreign: tuple[Process, ...] = ()
     """The labelled containers that are left to another Lictor. Their hold is lifted too."""
+    pods: tuple[Unit, ...] = ()
+    """The parent finds their networks by itself, and their addresses if they have none yet."""
+    bearer_token: str | None = None
+    """With which the proxy logs in for the pods; ``None`` as for ``token``."""
 
 
 class Status(Struct, frozen=True, kw_only=True):
@@ -78,6 +89,8 @@ class Status(Struct, frozen=True, kw_only=True):
     """Why a unit is open or, if it is in ``closed``, why it is not served or lacks a feature."""
     problems: tuple[str, ...] = ()
     """What fails for the whole node, such as the hold or the proxy's start."""
+    has_predecessor: bool = False
+    """Whether it has taken pods over from a parent that may still serve them."""
 
 
 def private_folder(data_dir: Path) -> Path:
@@ -104,7 +117,13 @@ def exchange(data_dir: Path, desired: Desired) -> Status:
     Raises:
         OSError: FileNotFoundError or ConnectionRefusedError if no parent runs.
     """
-    with control_address(data_dir) as address, socket.socket(socket.AF_UNIX) as link:
+    with control_address(data_dir) as address:
+        return exchange_at(address, desired)
+
+
+def exchange_at(address: str, desired: Desired) -> Status:
+    """:func:`exchange` with the parent that listens at ``address``."""
+    with socket.socket(socket.AF_UNIX) as link:
         link.settimeout(TIMEOUT)
         link.connect(address)
         link.sendall(msgspec.json.encode(desired) + b"\n")

@@ -1,6 +1,6 @@
-"""The messages between the privileged parent and the proxy, over a Unix packet socket.
+"""The messages between the privileged parent and the proxy or the relay, over Unix packet sockets.
 
-Both are of one release. The parent does not trust the proxy: no message of the proxy opens a port.
+All are of one release. The parent does not trust the proxy: no message of the proxy opens a port.
 """
 
 from __future__ import annotations
@@ -56,6 +56,8 @@ class Node(Struct, frozen=True, tag=True):
 
     units: tuple[Served, ...]
     table: Table
+    has_successor: bool = False
+    """Whether another proxy serves the units too, and keeps their registrations."""
 
 
 class Redirect(Struct, frozen=True, tag=True):
@@ -65,6 +67,8 @@ class Redirect(Struct, frozen=True, tag=True):
     networks: tuple[str, ...]
     ports: tuple[int, ...]
     places: tuple[tuple[str, int], ...]
+    held: tuple[str, ...] = ()
+    name_servers: tuple[str, ...] = ()
 
 
 class Cut(Struct, frozen=True, tag=True):
@@ -80,9 +84,23 @@ class Serving(Struct, frozen=True, tag=True):
     processes: frozenset[Process] = frozenset()
     registered: frozenset[Process] = frozenset()
     """The units that the agent knows, so that their Envoys can start."""
+    obstacles: dict[str, str] = {}
+    """What some of the other units wait for, by container ID."""
 
 
-Message: TypeAlias = Opened | Node | Redirect | Cut | Serving
+class Probed(Struct, frozen=True, tag=True):
+    """To the relay of probes: serve a pod. The sockets are a listener, and one for each probe."""
+
+    unit: Unit
+
+
+class PodStates(Struct, frozen=True, tag=True):
+    """To the relay of probes: all pods of the node, each with what it waits for, if anything."""
+
+    obstacles: dict[str, str]
+
+
+Message: TypeAlias = Opened | Node | Redirect | Cut | Serving | Probed | PodStates
 
 _decoder: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 

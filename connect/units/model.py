@@ -1,18 +1,17 @@
-"""The units of a node, as a sync describes them. A pod's sidecar may be of another release."""
+"""The units of a node, as a sync describes them. A sidecar of 0.6.0 reads the table too."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from lictor.connect.records import CONTAINER_NAME, Backend
+from lictor.connect.records import CONTAINER_NAME, POD_NAME, Backend
 
-AGENT_FOLDER: Final = "/run/agent"
-SYNC_FOLDER: Final = "/run/sync"
-"""The two mounts of a pod's sidecar. They are folders: a mounted file cannot be replaced."""
 TABLE_FILE: Final = "containers.json"
+"""The file in which a sync stores the table."""
 SIDECAR_PORT: Final = 21000
 OTHER_PORTS: Final = 15006
 """The proxy's listeners in a unit's network: for the declared port, and for all others."""
@@ -24,12 +23,18 @@ PATH_PROBE_PORT: Final = 15007
 PROXY_PORTS: Final = frozenset({SIDECAR_PORT, OTHER_PORTS, OUTBOUND_PORT, PATH_PROBE_PORT})
 TOKEN_PATH: Final = "/proc/self/cwd/token"  # noqa: S105 - a path
 """How the proxy names its token's file, in a folder whose ancestors only root can enter."""
-CLOSED: Final = "The container's ports are closed."
-"""What the first container of a pod logs."""
+BEARER_PATH: Final = "/proc/self/cwd/bearer"
+"""The Kubernetes token with which the proxy logs in for its pods."""
+LOGINS_PATH: Final = "/proc/self/cwd/logins"
+"""The folder with the token of each pod."""
 DROPPED_UDP: Final = "external-docker-dropped-udp"
 """The metadata key by which the proxy reports the UDP ports that are called, but closed."""
 PROBE_PORT: Final = 15020
-"""Where a pod's sidecar answers the kubelet."""
+"""Where the relay of probes answers the kubelet, and a pod's init container."""
+MAX_PROBES: Final = 128
+"""Of one pod. Each needs a socket, and all are sent in one message."""
+RETIRE_TIMEOUT: Final = 45.0
+"""Seconds for which the pods' connections go on after their proxy's stop signal."""
 POD_NETWORK: Final = "pods"
 USER: Final = 60086
 """The user of the proxy's sockets, whose calls are not redirected. An application that takes this
@@ -51,6 +56,9 @@ class PodSettings(Struct, frozen=True, omit_defaults=True):
 
     exposed: tuple[int, ...] = ()
     probes: tuple[Probe, ...] = ()
+    namespace: str = ""
+    uid: str = ""
+    """The sync sets both, from what the API server says."""
 
 
 class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -96,11 +104,13 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def takes_local_calls(self) -> bool:
         """Whether a neighbor's call to it can take one hop."""
-        return bool(self.name) and not (self.pod or self.needs_envoy or self.is_job)
+        return bool(self.name) and not (self.needs_envoy or self.is_job)
 
     @property
     def title(self) -> str:
-        """The container's name, for a log."""
+        """The name of the container or the pod, for a log."""
+        if self.pod:
+            return f"{self.pod.namespace}/{self.meta.get(POD_NAME, self.suffix)}"
         return self.meta.get(CONTAINER_NAME, self.suffix)
 
     def has_only_moved(self, later: Unit) -> bool:
@@ -116,6 +126,12 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
             advertised=advertised,
         )
         return in_place == self and self.address in later.addresses
+
+    def at(self, addresses: Iterable[str]) -> Unit:
+        """The pod with these addresses, of which there is at least one. IPv4 comes first."""
+        ordered = tuple(sorted(addresses, key=lambda address: ":" in address))
+        advertised = ordered[0], SIDECAR_PORT
+        return replace(self, interfaces=ordered, address=ordered[0], advertised=advertised)
 
     @property
     def addresses(self) -> list[str]:
@@ -160,6 +176,8 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     other_ports: tuple[int, ...] = ()
     """The further TCP ports that the container exposes to the mesh."""
     public: tuple[int, ...] = ()
+    routed_port: int = SIDECAR_PORT
+    """Where it takes the calls that the catalog has led to it."""
 
 
 class Frontend(Struct, frozen=True):
@@ -172,6 +190,8 @@ class Frontend(Struct, frozen=True):
     is_declared: bool
     """Whether the frontend leads to the declared port, and to all pods of ``service``."""
     is_sticky: bool
+    others: tuple[tuple[str, Backend], ...] = ()
+    """The ready pods of other services, each after its service."""
 
 
 class Table(Struct, frozen=True):
@@ -184,3 +204,5 @@ class Table(Struct, frozen=True):
     frontends: tuple[Frontend, ...] = ()
     names: dict[str, str] = field(default_factory=dict)
     """The service of each pod on this node, by the pod's UID."""
+    name_servers: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """The pods behind each address of a Service that takes DNS queries."""

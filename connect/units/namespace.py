@@ -42,7 +42,8 @@ class Namespace:
                 )
             self.descriptor = os.open("ns/net", os.O_RDONLY, dir_fd=self._folder)
             on_error.callback(os.close, self.descriptor)
-            if _identity(os.fstat(self.descriptor)) in _host_networks():
+            self.identity = identity(os.fstat(self.descriptor))
+            if self.identity in _host_networks():
                 raise WrongNetwork("a container in the host's network cannot be in the mesh")
             on_error.pop_all()
 
@@ -69,7 +70,8 @@ class Namespace:
         os.close(self.descriptor)
 
 
-def _identity(status: os.stat_result) -> tuple[int, int]:
+def identity(status: os.stat_result) -> tuple[int, int]:
+    """What tells a file or a namespace from all others."""
     return status.st_dev, status.st_ino
 
 
@@ -80,9 +82,9 @@ def _home() -> int:
 
 def _host_networks() -> set[tuple[int, int]]:
     """The parent's own network, and that of the host's first process."""
-    networks = {_identity(os.fstat(_home()))}
+    networks = {identity(os.fstat(_home()))}
     try:
-        networks.add(_identity(os.stat("/proc/1/ns/net")))  # noqa: PTH116
+        networks.add(identity(os.stat("/proc/1/ns/net")))  # noqa: PTH116
     except PermissionError:  # a sandbox; the parent runs in the host's network in any case
         return networks
     return networks

@@ -13,10 +13,12 @@ import socket
 from collections.abc import Callable, Container, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import msgspec
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.firewall import connections, netlink
 from lictor.connect.firewall.connections import InetSocket
 from lictor.connect.firewall.kernel import FirewallError, Nftables
@@ -45,10 +47,9 @@ CLAIMED: Final = "another Lictor on this host has it in its mesh"
 
 
 def name_server_in(resolv_conf: str) -> str:
-    """The first IPv4 name server in the text of a file that the unit's programs can write."""
-    number = "(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])"
-    first = re.search(rf"^nameserver\s+({number}(\.{number}){{3}})\s*$", resolv_conf, re.MULTILINE)
-    return first[1] if first else DOCKER_NAME_SERVER
+    """The first name server, of IPv4 if any, in a file that the unit's programs can write."""
+    listed = re.findall(r"^nameserver\s+([0-9A-Fa-f:.]+)\s*$", resolv_conf, re.MULTILINE)
+    return min(filter(is_ip, listed), key=lambda host: ":" in host, default=DOCKER_NAME_SERVER)
 
 
 def add_source_routes(unit: Unit) -> None:
@@ -73,7 +74,10 @@ def _tables(firewall: Nftables) -> set[str]:
 
 
 class UnitNetwork:
-    """The network of ``placed``. Raises as :class:`Namespace`; methods also raise FirewallError."""
+    """The network of ``placed``. Raises as :class:`Namespace`; methods also raise FirewallError.
+
+    A proxy's socket is *inherited* if a former proxy still serves it, so that it cannot be bound.
+    """
 
     def __init__(self, placed: PlacedUnit) -> None:
         self.unit = placed.unit
@@ -90,7 +94,11 @@ class UnitNetwork:
         """The earlier connections whose callers are not in the mesh, so far."""
         self._decide_at = 0.0
         self._has_guard = False
-        self._bound = ExitStack()
+        self._is_released = False
+        self.bound: dict[str, socket.socket] = {}
+        """The proxy's sockets, each by a name that later releases must keep."""
+        self.inherited: dict[str, socket.socket] = {}
+        """The sockets to use in place of new ones, by the same names."""
         with ExitStack() as stack:
             self.namespace = namespace = Namespace(placed.process)
             stack.callback(namespace.close)
@@ -130,10 +138,11 @@ class UnitNetwork:
             return
         is_new = not self.is_closed or self.obstacle == CLAIMED
         if is_changed:
+            self.inherited |= {name: each.dup() for name, each in self.bound.items() if unit.pod}
             self._unbind()
         if is_new or is_changed or self.obstacle:
             self._take_over(is_retry=not (is_new or is_changed))
-        if is_new:
+        if is_new and not unit.pod:  # whose programs have waited for its closed ports
             self._find_earlier(now)
         if self._unknown:
             self._decide_earlier(members, now)
@@ -151,8 +160,11 @@ class UnitNetwork:
         if self.dns is None or redirected == self._rules.redirected:
             return
         tables = (LASTING, GUARD) if self._has_guard else (LASTING,)
-        commands = "\n".join(rules.redirection(table, redirected) for table in tables)
-        self._rules = replace(self._rules, redirected=redirected)
+        changed = replace(self._rules, redirected=redirected)
+        commands = "\n".join(rules.redirection(table, changed) for table in tables)
+        self._rules = changed
+        if self._is_released:
+            return
         try:
             self._firewall.run(commands)
         except FirewallError:  # a flush has just removed the lasting table
@@ -161,7 +173,7 @@ class UnitNetwork:
 
     def repair(self) -> None:
         """Install the lasting table again, if a program of the unit has flushed the rules."""
-        is_ours = self.is_closed and self.obstacle != CLAIMED
+        is_ours = self.is_closed and self.obstacle != CLAIMED and not self._is_released
         is_suspect = netlink.may_have_lost_table(self.changes) and is_ours
         if is_suspect and LASTING not in _tables(self._firewall):
             self._firewall.run(rules.lasting_table(self._rules))
@@ -175,9 +187,22 @@ class UnitNetwork:
             self.earlier = [each for each in self.earlier if each.peer_host not in callers]
         self._spare()
 
+    def release(self) -> None:
+        """Leave the rules to a successor, and keep the sockets."""
+        self._is_released = True
+        if self._has_guard:
+            self._firewall.run(f"delete table inet {GUARD}")
+            self._has_guard = False
+
+    def reclaim(self) -> None:
+        """Undo :meth:`release`, after the successor has ended."""
+        self._is_released = False
+        self._install(self._rules)
+
     def close(self) -> None:
         """Leave the network. The lasting table stays."""
-        self._bound.close()
+        self._unbind()
+        _close_all(self.inherited)
         self._resources.close()
 
     # -- rules and sockets -------------------------------------------------------------------------
@@ -199,33 +224,44 @@ class UnitNetwork:
             self._install(replace(self._rules, unit=self._without_identity(), logs_udp=False))
 
     def _bind(self) -> None:
-        unit, keep = self.unit, self._bound.enter_context
+        unit = self.unit
         ports = [SIDECAR_PORT] if unit.port else []
         ports += [] if unit.is_job else [OTHER_PORTS]
         with entered(self.namespace.descriptor, user=self.user):
-            dns = keep(socket.socket(type=socket.SOCK_DGRAM))
-            _name_port(DNS_PORT, lambda: dns.bind(("127.0.0.1", DNS_PORT)))
+            loopback = "::1" if ":" in self.name_server else "127.0.0.1"
+            dns = self._keep("dns", lambda: _bind_udp(loopback))
             has_ipv6 = sockets.has_ipv6()
             everywhere = "::" if has_ipv6 else "0.0.0.0"  # noqa: S104 - the rules guard it
             addresses = [Address(host=everywhere, port=port) for port in ports]
             addresses += [Address(host="127.0.0.1", port=OUTBOUND_PORT)]
             addresses += [Address(host="::1", port=OUTBOUND_PORT)] if has_ipv6 else []
             if not unit.needs_envoy:  # which listens by itself
-                self.listeners = [keep(_listen(address)) for address in addresses]
+                self.listeners = [self._listen(address) for address in addresses]
             if unit.takes_local_calls:
-                keep(_listen(Address(host=everywhere, port=PATH_PROBE_PORT)))
+                self._listen(Address(host=everywhere, port=PATH_PROBE_PORT))
             with suppress(OSError):  # then the doctor cannot name a port with dropped UDP
-                self.dropped_udp = keep(netlink.packet_log(rules.UDP_LOG_GROUP))
+                self.dropped_udp = self._keep(
+                    "packet log", lambda: netlink.packet_log(rules.UDP_LOG_GROUP)
+                )
             add_source_routes(unit)
+        _close_all(self.inherited)
         self.dns = dns
 
+    def _listen(self, address: Address) -> socket.socket:
+        listen = partial(sockets.listen, address, shared=False)
+        return self._keep(str(address), lambda: name_port(address.port, listen))
+
+    def _keep(self, name: str, make: Callable[[], socket.socket]) -> socket.socket:
+        self.bound[name] = self.inherited.pop(name) if name in self.inherited else make()
+        return self.bound[name]
+
     def _unbind(self) -> None:
-        self._bound.close()
+        _close_all(self.bound)
         self.dns, self.listeners, self.dropped_udp = None, [], None
 
     def _install_with_redirection(self) -> None:
         """Some kernels have no packet log, and in a user namespace no rule may mark a packet."""
-        whole = replace(self._rules, unit=self.unit, redirected=Redirected())
+        whole = replace(self._rules, unit=self.unit, redirected=Redirected.at_first(self.unit))
         *preferred, plainest = (
             replace(whole, marks_calls=marks_calls, logs_udp=logs_udp)
             for marks_calls in (True, False)
@@ -305,11 +341,22 @@ class UnitNetwork:
             return all([connections.reset(connection) for connection in ending])  # noqa: C419
 
 
-def _listen(address: Address) -> socket.socket:
-    return _name_port(address.port, lambda: sockets.listen(address, shared=False))
+def _close_all(named: dict[str, socket.socket]) -> None:
+    while named:
+        named.popitem()[1].close()
 
 
-def _name_port[T](port: int, bind: Callable[[], T]) -> T:
+def _bind_udp(host: str) -> socket.socket:
+    with ExitStack() as on_error:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        bound = on_error.enter_context(socket.socket(family, socket.SOCK_DGRAM))
+        name_port(DNS_PORT, lambda: bound.bind((host, DNS_PORT)))
+        on_error.pop_all()
+    return bound
+
+
+def name_port[T](port: int, bind: Callable[[], T]) -> T:
+    """Call ``bind``, and let its OSError name ``port``."""
     try:
         return bind()
     except OSError as error:

@@ -36,6 +36,7 @@ from lictor.connect.firewall import netlink
 from lictor.process.log_output import LOGS
 from lictor.runtime.linux.pidfd import pidfd_open
 
+from .children import Children
 from .control import (
     HOLD_LEASE,
     RENEWAL,
@@ -66,6 +67,8 @@ log = structlog.get_logger("parent")
 class Parent:
     """Keeps the node as the last :class:`Desired` describes it. ``now`` is a monotonic clock."""
 
+    SERVES_PODS = False
+
     def __init__(self, private: Path, now: Callable[[], float], *, is_transient: bool) -> None:
         self._state_file, self._now, self._is_transient = private / STATE_FILE, now, is_transient
         self._selector = selectors.DefaultSelector()
@@ -75,7 +78,8 @@ class Parent:
         self._ended: set[Process] = set()
         self._errors: dict[Process, str] = {}
         self._closed_elsewhere: set[Process] = set()
-        self._supervisor = Supervisor(private, self._networks, self._selector, now)
+        children = Children(private, serves_pods=self.SERVES_PODS)
+        self._supervisor = Supervisor(children, self._networks, self._selector, now)
         self._hold: Hold | None = None
         self._hold_error = ""
         self._renewed_at = now()
@@ -103,11 +107,13 @@ class Parent:
             if self._now() >= next_pass:
                 self._reconcile()
                 next_pass = self._now() + IDLE_INTERVAL
-            if self._is_busy():
-                next_pass = min(next_pass, self._now() + BUSY_INTERVAL)
+            next_pass = min(next_pass, self._now() + self._interval())
             is_unused = not self._networks and self._now() > self._heard_at + LINGER_TIME
             self._is_stopping |= self._is_transient and is_unused
         signal.set_wakeup_fd(-1)
+        self._stop()
+
+    def _stop(self) -> None:
         if self._hold is not None:
             self._hold.close()
         self._supervisor.stop()
@@ -115,9 +121,9 @@ class Parent:
     def _watch(self, source: socket.socket | int, on_readable: Callable[[], None]) -> None:
         self._selector.register(source, selectors.EVENT_READ, on_readable)
 
-    def _is_busy(self) -> bool:
+    def _interval(self) -> float:
         is_unsettled = not all(network.is_settled for network in self._networks.values())
-        return is_unsettled or self._supervisor.is_waiting
+        return BUSY_INTERVAL if is_unsettled or self._supervisor.is_waiting else IDLE_INTERVAL
 
     def _on_signals(self, signals: socket.socket) -> None:
         self._is_stopping |= bool({*signals.recv(256)} - {signal.SIGCHLD})
@@ -147,9 +153,10 @@ class Parent:
 
     def _accept(self, desired: Desired) -> bool:
         """Apply ``desired``, and return whether it differs from the last one."""
-        before, self._desired = self._desired, msgspec.structs.replace(desired, token=None)
+        before = self._desired
+        self._desired = msgspec.structs.replace(desired, token=None, bearer_token=None)
         self._heard_at = self._now()
-        self._supervisor.set_token(desired.token)
+        self._supervisor.set_tokens(desired)
         self._reconcile(renew=True)
         self._closed_elsewhere = set(filter(self._is_closed_elsewhere, desired.foreign))
         return before != self._desired
@@ -181,14 +188,14 @@ class Parent:
     def _reconcile(self, *, renew: bool = False) -> None:
         if (desired := self._desired) is None:
             return
-        placed_units = {placed.process: placed for placed in desired.units}
+        placed_units = {placed.process: placed for placed in self._placed(desired)}
         self._ended &= placed_units.keys()
         self._errors = {key: why for key, why in self._errors.items() if key in placed_units}
         named = (placed.unit for placed in desired.units if placed.unit.name)
         members = {address for unit in named for address in unit.addresses}
         for process in self._networks.keys() - placed_units.keys():
             self._leave(process)
-        for placed in desired.units:
+        for placed in () if self._supervisor.has_successor else placed_units.values():
             if renew and self._hold and self._now() > self._renewed_at + HOLD_LEASE / 2:
                 self._update_hold(renew=True)  # a busy host needs seconds to enter many units
             if placed.process not in self._ended:
@@ -197,9 +204,13 @@ class Parent:
         self._supervisor.update(desired)
         self._update_hold(renew=renew)  # P1
 
+    def _placed(self, desired: Desired) -> Iterable[PlacedUnit]:
+        return desired.units
+
     def _admit_unmarked(self) -> None:
         """Envoy makes its own sockets, so its calls have no mark where no rule can set one."""
         units = (each.unit for each in self._networks.values() if not each.marks_calls)
+        units = (unit for unit in units if not unit.pod)  # a pod takes calls without a mark
         callers = tuple(address for unit in units if unit.needs_envoy for address in unit.addresses)
         for process, network in self._networks.items():
             self._guarded(process, partial(network.admit_unmarked, callers))
@@ -252,11 +263,15 @@ class Parent:
         self._supervisor.update(self._desired)
 
     def _leave(self, process: Process) -> None:
-        network, exit_ = self._networks.pop(process), self._exits.pop(process)
+        network = self._networks.pop(process)
         self._selector.unregister(network.changes)
-        self._selector.unregister(exit_)
-        os.close(exit_)
+        self._forget_exit(process)
         network.close()
+
+    def _forget_exit(self, process: Process) -> None:
+        if (exit_ := self._exits.pop(process, None)) is not None:
+            self._selector.unregister(exit_)
+            os.close(exit_)
 
     # -- the hold ----------------------------------------------------------------------------------
 
@@ -264,7 +279,7 @@ class Parent:
         if renew:
             self._renewed_at = self._now()
         try:
-            if self._hold is None and renew and self._desired is not None:
+            if self._hold is None and renew and self._desired and not self.SERVES_PODS:
                 self._hold = Hold(self._desired.owner)
                 self._watch(self._hold.changes, self._update_hold)
             if self._hold is not None:
@@ -295,13 +310,18 @@ def _containers(processes: Iterable[Process]) -> frozenset[str]:
     return frozenset(process.container for process in processes)
 
 
-def main(data_dir: str, *options: str) -> None:
-    """Run the parent of the sync that uses ``data_dir``."""
+def prepare_process() -> None:
+    """Set up the log and the limit of open files. Exits unless this process is root."""
     LOGS.configure("info", json=False, wall=time.time)  # noqa: TID251 - an entry point
     if os.geteuid() != 0:
         sys.exit("Error: the proxy's parent must run as root, to enter the containers' networks")
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+
+
+def main(data_dir: str, *options: str) -> None:
+    """Run the parent of the sync that uses ``data_dir``."""
+    prepare_process()
     try:
         private = private_folder(Path(data_dir).resolve())
         with (private / "parent.lock").open("w") as lock, socket.socket(socket.AF_UNIX) as control:

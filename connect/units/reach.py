@@ -53,7 +53,8 @@ def neighbors_of(unit: Unit, table: Table) -> Neighbors:
         shared = (address for network, address in member.addresses if network in unit.networks)
         if hosts := tuple(sorted(shared, key=lambda address: ":" in address)):
             services.setdefault(member.service, ())
-            sidecars.setdefault(member.proxy_id, Address(host=hosts[0], port=SIDECAR_PORT))
+            port = SIDECAR_PORT if member.proxy_id == unit.proxy_id else member.routed_port
+            sidecars.setdefault(member.proxy_id, Address(host=hosts[0], port=port))
             neighbor = Neighbor(
                 proxy_id=member.proxy_id,
                 hosts=hosts,
@@ -70,12 +71,13 @@ def neighbors_of(unit: Unit, table: Table) -> Neighbors:
 
 
 def _for_proxy(frontend: Frontend, own_proxy_id: str) -> ProxyFrontend:
-    """A port of a Kubernetes Service, as the sidecar ``own_proxy_id`` calls it.
+    """A port of a Kubernetes Service, as the pod of ``own_proxy_id`` calls it.
 
-    Within its own pod, a sidecar can call only its public listener.
+    Within its own pod, a proxy can call only its public listener.
     """
-    backends = [backend for backend in frontend.backends if backend.proxy_id != own_proxy_id]
-    own_pod = [backend for backend in frontend.backends if backend.proxy_id == own_proxy_id]
+    listed = (*frontend.backends, *(backend for _, backend in frontend.others))
+    backends = [backend for backend in listed if backend.proxy_id != own_proxy_id]
+    own_pod = [backend for backend in listed if backend.proxy_id == own_proxy_id]
     if frontend.is_declared:
         backends += [backend._replace(port=SIDECAR_PORT) for backend in own_pod]
     elif own_pod and not backends:  # the node sends the call back through the pod's interface
@@ -87,7 +89,9 @@ def _for_proxy(frontend: Frontend, own_proxy_id: str) -> ProxyFrontend:
     if frontend.is_sticky and backends:
         backends = [max(backends, key=lot)]
     addresses = tuple(Address(host=host, port=frontend.port) for host in frontend.hosts)
-    return ProxyFrontend(addresses, tuple(backends), frontend.is_declared)
+    services = {backend.proxy_id: service for service, backend in frontend.others}
+    is_declared = frontend.is_declared and not services  # routes belong to one service
+    return ProxyFrontend(addresses, tuple(backends), is_declared, services)
 
 
 def local_peers(neighbors: Neighbors, peers: Mapping[str, Peer]) -> dict[str, LocalPeer]:
@@ -95,7 +99,7 @@ def local_peers(neighbors: Neighbors, peers: Mapping[str, Peer]) -> dict[str, Lo
     found = {}
     for containers in neighbors.containers.values():
         for container in containers:
-            unit = peers[container.proxy_id].unit
+            unit = peers[container.proxy_id].unit if container.proxy_id in peers else None
             if unit is not None and not unit.needs_envoy:
                 # as plain TCP, the declared port would get the headers that only a proxy may set
                 closed = {*unit.closed, *PROXY_PORTS, container.port} - {0}

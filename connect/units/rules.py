@@ -59,6 +59,16 @@ class Redirected(NamedTuple):
     """Redirected at any address."""
     places: tuple[tuple[str, int], ...] = ()
     """Addresses that are redirected at one port only."""
+    held: tuple[str, ...] = ()
+    """The networks to which a pod's calls wait, because its Envoy does not know them yet."""
+    name_servers: tuple[str, ...] = ()
+    """Further addresses of a pod's name server, to which some network plugins send its queries."""
+
+    @classmethod
+    def at_first(cls, unit: Unit) -> Redirected:
+        """Until the proxy has told: no call goes around it."""
+        everywhere = cls().networks
+        return cls((), held=everywhere) if unit.pod and unit.needs_envoy else cls()
 
 
 class Earlier(NamedTuple):
@@ -100,28 +110,39 @@ def guard_table(rules: UnitRules, *, exists: bool) -> str:
     return f"delete table inet {GUARD}\n{table}" if exists else table
 
 
-def redirection(table: str, redirected: Redirected) -> str:
+def redirection(table: str, rules: UnitRules) -> str:
     """The commands that replace the redirected destinations. Raises ValueError for a bad one."""
     commands = []
-    for name, elements in _redirected_sets(redirected).items():
+    for name, (_, elements) in _redirected_sets(rules).items():
         commands.append(f"flush set inet {table} {name}")
         if elements:
             commands.append(f"add element inet {table} {name} {_set_of(elements)}")
     return "\n".join(commands)
 
 
-def _redirected_sets(redirected: Redirected) -> dict[str, list[str]]:
-    networks = [ip_network(text) for text in redirected.networks]
-    ipv4 = collapse_addresses(each for each in networks if isinstance(each, IPv4Network))
-    ipv6 = collapse_addresses(each for each in networks if isinstance(each, IPv6Network))
-    if any("%" in text for text in (*redirected.networks, *dict(redirected.places))):
+def _redirected_sets(rules: UnitRules) -> dict[str, tuple[str, list[str]]]:
+    """The type and the elements of each set, by its name."""
+    redirected = rules.redirected
+    groups = {"mesh": redirected.networks}
+    groups |= {"held": redirected.held, "dns": redirected.name_servers} if rules.unit.pod else {}
+    if any("%" in text for texts in (*groups.values(), dict(redirected.places)) for text in texts):
         raise ValueError("an address has a zone, which can be any text")
+    sets = {}
+    for name, texts in groups.items():
+        networks = [ip_network(text) for text in texts]
+        ipv4 = collapse_addresses(each for each in networks if isinstance(each, IPv4Network))
+        ipv6 = collapse_addresses(each for each in networks if isinstance(each, IPv6Network))
+        for (family, kind), merged in zip(_ADDRESS_TYPES.items(), (ipv4, ipv6), strict=True):
+            sets[f"{name}_{family}"] = f"{kind}; flags interval", [*map(str, merged)]
     ports = [f"{port:d}" for port in sorted({*redirected.ports}) if 0 < port < 65536]
-    sets = {"mesh_ip": [*map(str, ipv4)], "mesh_ip6": [*map(str, ipv6)], "mesh_ports": ports}
-    sets |= {f"places_{family}": [] for family in _ADDRESS_TYPES}
-    for host, port in sorted({*redirected.places}):
-        if 0 < port < 65536:
-            sets[f"places_{family_of(host)}"].append(f"{ip_address(host)} . {port:d}")
+    sets["mesh_ports"] = "inet_service", ports
+    for family, kind in _ADDRESS_TYPES.items():
+        places = [
+            f"{ip_address(host)} . {port:d}"
+            for host, port in sorted({*redirected.places})
+            if 0 < port < 65536 and family_of(host) == family
+        ]
+        sets[f"places_{family}"] = f"{kind} . inet_service", places
     return sets
 
 
@@ -138,10 +159,7 @@ def _table(name: str, rules: UnitRules, *flags: str, logs_udp: bool = False) -> 
             "output nat": _to_proxy(rules),
             "postrouting nat": _sources(rules.unit),
         }
-        kinds = [*(f"{kind}; flags interval" for kind in _ADDRESS_TYPES.values()), "inet_service"]
-        kinds += (f"{kind} . inet_service" for kind in _ADDRESS_TYPES.values())
-        sets = _redirected_sets(rules.redirected).items()
-        for (set_name, elements), kind in zip(sets, kinds, strict=True):
+        for set_name, (kind, elements) in _redirected_sets(rules).items():
             content = f" elements = {_set_of(elements)};" if elements else ""
             lines.append(f"set {set_name} {{ type {kind};{content} }}")
     for title, chain in chains.items():
@@ -296,15 +314,19 @@ def _marks(rules: UnitRules) -> list[str]:
 def _to_proxy(rules: UnitRules) -> list[str]:
     """Redirect the programs' DNS queries, and their calls to the mesh."""
     to_resolver = f"udp dport 53 redirect to :{DNS_PORT}"
+    own = family_of(rules.name_server)
     # Envoy runs outside the container, and so takes the host's name server for the container's
-    for_envoy = [f"{_FROM_PROXY} ip daddr != {rules.name_server} {to_resolver}"]
+    for_envoy = [f"{_FROM_PROXY} {own} daddr != {rules.name_server} {to_resolver}"]
+    holds = [f"{SYN} {family} daddr @held_{family} drop" for family in _ADDRESS_TYPES]
     destinations = ["ip daddr @mesh_ip", "ip6 daddr @mesh_ip6", "tcp dport @mesh_ports"]
     destinations += (f"{family} daddr . tcp dport @places_{family}" for family in _ADDRESS_TYPES)
     return [
-        *(for_envoy if rules.unit.needs_envoy and not rules.unit.pod else []),
+        *(for_envoy if rules.unit.needs_envoy else []),
         f"{_FROM_PROXY} accept",
-        f"ip daddr {rules.name_server} {to_resolver}",
+        f"{own} daddr {rules.name_server} {to_resolver}",
+        *([f"{own} daddr @dns_{own} {to_resolver}"] if rules.unit.pod else []),
         "oif lo accept",
+        *(holds if rules.unit.pod else []),
         *(f"{SYN} {destination} redirect to :{OUTBOUND_PORT}" for destination in destinations),
     ]
 

@@ -9,15 +9,15 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from pathlib import Path
 from typing import Final
 
 import structlog
+from msgspec.structs import astuple
 
 from lictor.connect.errors import ConnectError
 
 from . import link
-from .children import PROXY_USER, Children
+from .children import BEARER_FILE, Children
 from .control import Desired, Process
 from .network import UnitNetwork
 from .rules import Redirected
@@ -55,12 +55,12 @@ class Supervisor:
 
     def __init__(
         self,
-        private: Path,
+        children: Children,
         networks: Mapping[Process, UnitNetwork],
         selector: selectors.BaseSelector,
         now: Callable[[], float],
     ) -> None:
-        self._children = Children(private)
+        self._children = children
         self._networks, self._selector, self._now = networks, selector, now
         self._maker = SocketMaker()
         self._proxy = _Child()
@@ -73,6 +73,11 @@ class Supervisor:
         self._token_error = ""
         self._serving: frozenset[Process] = frozenset()
         self._registered: frozenset[Process] = frozenset()
+        self._obstacles: dict[str, str] = {}
+        self.has_successor = False
+        """Whether another parent has taken the units over."""
+        self.on_report: Callable[[], None] = lambda: None
+        """Called after the proxy has said which units it serves."""
 
     @property
     def serving(self) -> set[Process]:
@@ -87,8 +92,9 @@ class Supervisor:
 
     @property
     def errors(self) -> dict[Process, str]:
-        """Why the Envoys of some units do not serve."""
-        return {
+        """Why the proxy or the Envoys do not serve some units."""
+        waiting = (each for each in self._opened if each.container in self._obstacles)
+        return {process: self._obstacles[process.container] for process in waiting} | {
             process: f"its Envoy {child.failure}: see the log of the proxy"
             for process, child in self._envoys.items()
             if child.failure and process not in self._serving
@@ -97,15 +103,18 @@ class Supervisor:
     @property
     def problems(self) -> list[str]:
         """What fails for all units."""
-        advice = f"see its log, and check that the user {PROXY_USER} can read Lictor's files"
+        user = self._children.proxy_user
+        advice = f"see its log, and check that the user {user} can read Lictor's files"
         failure = self._proxy.failure and f"the proxy {self._proxy.failure}: {advice}"
         return [problem for problem in (failure, self._token_error) if problem]
 
-    def set_token(self, token: str | None) -> None:
-        """Give the children ``token``; with ``None`` they keep the last one."""
+    def set_tokens(self, desired: Desired) -> None:
+        """Give the children the tokens that ``desired`` has."""
         try:
-            if token is not None:
-                self._children.write_token(token)
+            if desired.token is not None:
+                self._children.write_token(desired.token)
+            if desired.bearer_token is not None:
+                self._children.write_token(desired.bearer_token, BEARER_FILE)
         except OSError as error:
             self._token_error = f"cannot store the proxy's token: {error}"
         else:
@@ -124,14 +133,23 @@ class Supervisor:
                 self._kill_proxy(f"takes no message: {error}")
         self._keep_envoys(desired.agent_socket)
 
+    def running(self) -> list[subprocess.Popen[bytes]]:
+        """The children that have not ended."""
+        processes = (child.process for child in (self._proxy, *self._envoys.values()))
+        return [process for process in processes if process and process.poll() is None]
+
+    def discard_messages(self) -> None:
+        """Read what a proxy that is stopping has sent, so that it never blocks."""
+        with suppress(OSError):  # nothing is left, or it has ended
+            while self._link is not None:
+                link.receive(self._link)
+
     def stop(self) -> None:
         """Let the children end. The kernel kills those that outlast this process."""
-        children = (self._proxy, *self._envoys.values())
-        running = [child.process for child in children if child.process]
-        for process in running:
+        for process in self.running():
             process.terminate()
         deadline = self._now() + STOP_TIMEOUT
-        for process in running:
+        for process in self.running():
             with suppress(subprocess.TimeoutExpired):
                 process.wait(max(deadline - self._now(), 0.0))
 
@@ -171,7 +189,7 @@ class Supervisor:
                 link.send(to_proxy, opened, [supply, network.dns, *udp_log, *network.listeners])
             self._opened[process], self._sent = network.dns, None
         units = (link.Served(key, each.unit, _earlier_calls(each)) for key, each in served.items())
-        if (node := link.Node(tuple(units), desired.table)) != self._sent:
+        if (node := link.Node(tuple(units), desired.table, self.has_successor)) != self._sent:
             link.send(to_proxy, node)
             self._sent = node
 
@@ -188,8 +206,9 @@ class Supervisor:
         self._heard_at = self._now()
         if isinstance(message, link.Serving):
             self._serving, self._registered = message.processes, message.registered
-            self._proxy.failure = ""
+            self._proxy.failure, self._obstacles = "", message.obstacles
             self._keep_envoys(*self._proxy.arguments)
+            self.on_report()
         elif isinstance(message, link.Redirect | link.Cut) and message.process in self._networks:
             self._change_network(self._networks[message.process], message)
 
@@ -198,7 +217,7 @@ class Supervisor:
             if isinstance(message, link.Cut):
                 network.cut(message.ids)
             else:
-                network.redirect(Redirected(message.networks, message.ports, message.places))
+                network.redirect(Redirected(*astuple(message)[1:]))
         except (ConnectError, OSError, ValueError) as error:
             log.warning("rules not changed", service=network.unit.name, error=str(error))
 
@@ -223,7 +242,7 @@ class Supervisor:
             self._keep_envoy(process, agent_socket, is_needed=process in needed)
 
     def _keep_envoy(self, process: Process, agent_socket: str, *, is_needed: bool) -> None:
-        envoy, name = self._envoys.setdefault(process, _Child()), str(process.pid)
+        envoy = self._envoys.setdefault(process, _Child())
         arguments = (self._networks[process].unit.proxy_id, agent_socket) if is_needed else ()
         if envoy.has_ended() and envoy.arguments:
             log.error("Envoy ended", proxy=envoy.arguments[0], how=envoy.failure)
@@ -232,14 +251,14 @@ class Supervisor:
                 envoy.process.terminate()
                 envoy.arguments = ()
         elif not is_needed:
-            self._children.remove_envoy_folder(name)
+            self._children.remove_envoy_folder(process)
             del self._envoys[process]
         elif process in self._registered and self._now() >= envoy.started_at + ENVOY_PAUSE:
             network = self._networks[process]
             envoy.started_at, envoy.arguments = self._now(), arguments
             try:
                 envoy.process = self._children.start_envoy(
-                    name, *arguments, network=network.namespace.descriptor, user=network.user
+                    process, *arguments, network=network.namespace.descriptor, user=network.user
                 )
             except (OSError, subprocess.SubprocessError) as error:
                 envoy.failure = f"cannot start ({error})"

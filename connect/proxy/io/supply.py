@@ -28,12 +28,14 @@ class Kind(IntEnum):
     UDP = 2
     DIAGNOSTICS = 3
     """Lists the namespace's sockets."""
+    UDP6 = 4
 
 
 ARGUMENTS: Final = {
     Kind.TCP: (socket.AF_INET, socket.SOCK_STREAM, 0),
     Kind.TCP6: (socket.AF_INET6, socket.SOCK_STREAM, 0),
     Kind.UDP: (socket.AF_INET, socket.SOCK_DGRAM, 0),
+    Kind.UDP6: (socket.AF_INET6, socket.SOCK_DGRAM, 0),
     Kind.DIAGNOSTICS: (socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG),
 }
 """The family, the type and the protocol of each kind."""
@@ -63,6 +65,10 @@ class SocketSupply:
     def tcp(self, family: int) -> socket.socket:
         """A new TCP socket of ``family``. Raises NoSocket."""
         return self.take(Kind.TCP6 if family == socket.AF_INET6 else Kind.TCP)
+
+    def udp(self, peer: str) -> socket.socket:
+        """A new UDP socket for the address ``peer``. Raises NoSocket."""
+        return self.take(Kind.UDP6 if ":" in peer else Kind.UDP)
 
     def close(self) -> None:
         """Close the channel, and the spare sockets, which keep their namespace alive."""

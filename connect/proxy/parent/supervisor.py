@@ -15,7 +15,7 @@ from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxy.endpoint_updates import update_between
 from lictor.connect.proxy.route_counts import WorkerRoutes
 from lictor.connect.proxy.stats import Aggregator, Report, Tally, merge
-from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.proxycfg.snapshot import Address, Snapshot
 from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import Tap, TapBatch
 from lictor.runtime.backoff import backoff_delay
@@ -135,6 +135,8 @@ class Supervisor:
         """All workers' flows that were not reported yet."""
         self.on_key_miss: Callable[[str], None] = lambda _: None
         """Gets the name of a JWT provider whose keys may be outdated."""
+        self.on_lookup: Callable[[Address], None] = lambda _: None
+        """Gets an address whose calls wait for :meth:`locate`."""
         self.restarts = 0
         """How many times a worker was replaced."""
         self.max_backoff = MAX_BACKOFF
@@ -153,6 +155,11 @@ class Supervisor:
         encoded = encoded or self._whole_frame(snapshot)
         for number in tuple(self._lines):
             self._send(number, encoded)
+
+    def locate(self, address: Address, *, is_outside: bool) -> None:
+        """Let the calls to ``address`` go on, with the snapshot that was last published."""
+        for number in tuple(self._lines):
+            self._send(number, ipc.frame(ipc.Located(address, is_outside)))
 
     def _whole_frame(self, snapshot: Snapshot) -> bytes:
         if not self._snapshot_frame:
@@ -331,6 +338,8 @@ class Supervisor:
             self._on_inbound_drained(number)
         elif isinstance(message, ipc.KeyMiss):
             self.on_key_miss(message.provider)
+        elif isinstance(message, ipc.Lookup):
+            self.on_lookup(message.address)
         elif isinstance(message, ipc.FaultReport):
             log.error(
                 "unexpected error", worker=number, error=message.error, exception=message.traceback

@@ -74,6 +74,17 @@ class Destinations:
                 requested = Requested(outside.host, http=upstream.protocol == HTTP)
                 self._named.setdefault(outside.port, {}).setdefault(requested, name)
 
+    def has(self, original: Address) -> bool:
+        """Whether an upstream has the address ``original``, or its host."""
+        hosts = (self._virtual, self._containers, self._direct)
+        return original in self._by_address or any(original.host in each for each in hosts)
+
+    def outside(self, original: Address) -> Destination:
+        """The destination of a connection to an address that Lictor has not given out."""
+        if self._mesh_only:
+            return Destination(refusal=f"{original} is outside the mesh (MeshDestinationsOnly)")
+        return Destination()
+
     def of(
         self, original: Address | None, requested: Requested | None = None
     ) -> Destination | None:
@@ -94,9 +105,7 @@ class Destinations:
                 return None
             if name := named.get(requested):
                 return Destination(name)
-        if self._mesh_only:
-            return Destination(refusal=f"{original} is outside the mesh (MeshDestinationsOnly)")
-        return Destination()
+        return self.outside(original)
 
     def _instance_at(self, original: Address) -> Destination | None:
         if original.host in self._containers:

@@ -41,6 +41,7 @@ from lictor.connect.proxycfg.snapshot import (
 from .drain import Drainer, Phase
 from .exposed import ExposedPaths
 from .faults import FAULT, Faults
+from .first_calls import FirstCalls
 from .inbound import Inbound, permissive
 from .inspector import Inspector
 from .listeners import BIND_RETRY_INTERVAL, OTHER_PORTS, PUBLIC, Accepted, Listeners, ListenerSpecs
@@ -103,6 +104,7 @@ class Worker:
             {} if local_workers is None else local_workers
         )
         self._exposed = ExposedPaths(self.state)
+        self._first_calls = FirstCalls(self.state, self._faults, self._send_message)
         io.at(io.now + ipc.HEARTBEAT_INTERVAL, self._report_flows)
 
     @property
@@ -128,6 +130,8 @@ class Worker:
             self._send_message(ipc.TapsCollected())
         elif isinstance(message, ipc.EndpointResult):
             self._record_result(message)
+        elif isinstance(message, ipc.Located):
+            self._first_calls.release(message)
         elif isinstance(message, ipc.DrainInbound):
             self._drainer.drain_inbound()
         elif isinstance(message, ipc.Retire):
@@ -332,13 +336,26 @@ class Worker:
         if original is not None and is_awaited(self.state, original.host):
             route = partial(self._route, accepted, original)
             return EarlyCall(self.state, accepted, original.host, route)
+        snapshot, known = self.state.snapshot, self._destinations
+        container = snapshot.container if snapshot else None
+        if original and container and container.follows_calls and not known.has(original):
+            route = partial(self._route, accepted, original)
+            return self._first_calls.hold(accepted, original, route)
         return self._route(accepted, original)
 
     def _route(
-        self, accepted: Socket, original: Address | None, requested: Requested | None = None
+        self,
+        accepted: Socket,
+        original: Address | None,
+        requested: Requested | None = None,
+        *,
+        is_outside: bool = False,
     ) -> Accepted:
-        io, state = self._io, self.state
-        if (destination := self._destinations.of(original, requested)) is None:
+        io, state, known = self._io, self.state, self._destinations
+        destination = (
+            known.outside(original) if original and is_outside else known.of(original, requested)
+        )
+        if destination is None:
             return Inspector(state, accepted, partial(self._route, accepted, original))
         name, instance, refusal, is_other_port = destination
         if instance is not None and not state.rbac.policy.is_revoked:

@@ -13,7 +13,7 @@ from typing import Final, cast, override
 
 from lictor.connect.proxy.io.epoll import map_shared_memory
 from lictor.connect.proxy.io.name_lookup import look_up_at
-from lictor.connect.proxy.io.supply import Kind, SocketSupply
+from lictor.connect.proxy.io.supply import SocketSupply
 from lictor.connect.proxy.io.unit_io import UnitIO
 from lictor.connect.proxy.tcp.network_paths import NetworkPaths
 from lictor.connect.proxy.tcp.worker_state import WorkerState
@@ -48,7 +48,7 @@ class UnitsWorker(NodeWorker):
         link, channel, *listeners = (socket.socket(fileno=fd) for fd in fds if fd not in memory)
         fds[:] = memory
         supply = SocketSupply(channel)
-        look_up = partial(look_up_at, name_server, partial(supply.take, Kind.UDP))
+        look_up = partial(look_up_at, name_server, partial(supply.udp, name_server))
         loop = UnitIO(self._scheduler, supply, listeners, look_up)
         worker = Worker(loop, loop.inherited(link.detach()), shared, local_workers=self._states)
         worker.state.network_paths = NetworkPaths(loop, loop.start_probe)

@@ -78,6 +78,11 @@ class Login:
         await self._log_in()
         self._store(self._tokens[-1].secret_id)
 
+    def resume(self, secret: str) -> None:
+        """In place of :meth:`open`: go on with the stored token, whose age is unknown."""
+        self._tokens.append(IssuedToken(secret_id=secret))
+        self._renew_at = self._clock.now()
+
     async def keep_renewed(self, move: Callable[[], Awaitable[None]]) -> NoReturn:
         """Renew until cancelled. ``move`` registers with the stored token, or raises."""
         previous: Exception | None = None

@@ -15,7 +15,7 @@ from lictor.runtime.kubeconfig import BadKubeconfig, Connection, Kubeconfig, wit
 
 from .errors import KubernetesError, SyncError
 from .external_names import Write
-from .objects import EndpointSlice, Metadata, Node, Object, Versioned
+from .objects import EndpointSlice, Metadata, Namespace, Node, Object, Versioned
 from .term import log
 
 PAGE_SIZE: Final = 500
@@ -216,8 +216,8 @@ class Kubernetes:
 
 
 def _lister(kind: type, namespace: str) -> _Method:
-    if kind is Node:
-        return _Method("list_node")
+    if kind in {Namespace, Node}:
+        return _Method(f"list_{kind.__name__.lower()}")
     group, name = "CoreV1Api", kind.__name__.lower()
     if kind is EndpointSlice:
         group, name = "DiscoveryV1Api", "endpoint_slice"

@@ -68,7 +68,7 @@ class Health:
             f"{'cannot' if it in failures else 'has yet to'} {it}" for it in self.obstacles()
         ]
         if self.is_starting and not self._was_ready:
-            reasons.append("waits for the proxy to serve the containers")
+            reasons.append("waits for the proxy to serve the containers or pods")
         self._was_ready |= not reasons
         return reasons
 

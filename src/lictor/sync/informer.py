@@ -7,7 +7,7 @@ from typing import Final
 
 from .api import Kubernetes, decode
 from .errors import KubernetesError
-from .objects import EndpointSlice, Node, Pod, Service, Versioned
+from .objects import EndpointSlice, Namespace, Node, Pod, Service, Versioned
 from .term import Tasks, log
 
 GONE: Final = 410
@@ -15,7 +15,7 @@ MIN_WATCH: Final = 0.5
 """Seconds from the start of one watch to the next, against a server that ends them at once."""
 
 
-class Informer[T: (Service, EndpointSlice, Node, Pod)]:
+class Informer[T: (Service, EndpointSlice, Namespace, Node, Pod)]:
     """Follows ``kind`` in ``namespace``, or in all, and sets ``changed`` after each change.
 
     Only a complete list replaces the copy, so a failure never looks like a delete.

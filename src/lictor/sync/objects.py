@@ -157,6 +157,10 @@ class Node(Object, frozen=True):
     status: NodeStatus = NodeStatus()
 
 
+class Namespace(Versioned, frozen=True):
+    """A Namespace."""
+
+
 class PodContainer(Object, frozen=True):
     """A container of a Pod."""
 

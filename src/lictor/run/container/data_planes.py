@@ -128,21 +128,29 @@ class BuiltinPlane(Proxy):
         snapshot, before = self.feed.snapshot, self._published
         if snapshot is None or snapshot.container is None or not self.feed.loaded_version:
             return None
-        container = replace(
-            snapshot.container,
-            listening=self._around.instance.listening,
-            local_peers=local_peers(neighbors, peers),
-            awaited=awaited_hosts(snapshot, neighbors, peers),
-        )
+        snapshot = self._for_workers(snapshot, neighbors, peers)
+        container = snapshot.container
+        assert container is not None
         if before is None or self._has_changed or container != before.container:
-            version = before.version + 1 if before else 1
-            self._published = replace(snapshot, version=version, container=container)
+            self._published = replace(snapshot, version=before.version + 1 if before else 1)
             self._has_changed = False
             self._redirected = redirected_for(snapshot, add=container.awaited, omit=())
             self._publish(self._published)
             return None
         versions = {each.version for each in self.supervisor.configured.values()}
         return self._redirected if versions == {before.version} else None
+
+    def _for_workers(
+        self, snapshot: Snapshot, neighbors: Neighbors, peers: Mapping[str, Peer]
+    ) -> Snapshot:
+        assert snapshot.container is not None
+        container = replace(
+            snapshot.container,
+            listening=self._around.instance.listening,
+            local_peers=local_peers(neighbors, peers),
+            awaited=awaited_hosts(snapshot, neighbors, peers),
+        )
+        return replace(snapshot, container=container)
 
 
 class EnvoyPlane:

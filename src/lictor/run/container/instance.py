@@ -71,13 +71,14 @@ def application_host(listeners: Sequence[InetSocket], addresses: Sequence[str]) 
     return [*listening_addresses(listeners, addresses), *hosts][0]
 
 
-def missing_listener(port: int, listeners: Sequence[InetSocket]) -> str:
+def missing_listener(port: int, listeners: Sequence[InetSocket], *, is_pod: bool = False) -> str:
     """The output of the check if none of a unit's ``listeners`` is at its declared ``port``."""
     reachable = {each.port for each in listeners if not ip_address(each.host).is_loopback}
-    advice = "If the container only calls, give it the label lictor.port: none."
+    unit, setting = ("pod", "annotation") if is_pod else ("container", "label")
+    advice = f"If the {unit} only calls, give it the {setting} lictor.port: none."
     if others := sorted(reachable - PROXY_PORTS - {PROBE_PORT}):
         ports = ", ".join(map(str, others[:MAX_DROPPED]))
-        advice = f"The program listens on {ports}: name its port in the label lictor.port."
+        advice = f"The program listens on {ports}: name its port in the {setting} lictor.port."
     return f"Nothing listens on port {port}. {advice}"
 
 
@@ -87,7 +88,7 @@ class ContainerInstance:
     def __init__(
         self, agent: AgentLink, runtime: Runtime, unit: Unit, diagnostics: socket.socket
     ) -> None:
-        self._agent, self._runtime, self._diagnostics = agent, runtime, diagnostics
+        self._agent, self._runtime, self.diagnostics = agent, runtime, diagnostics
         self.unit, self.proxy_id = unit, unit.proxy_id
         host, port = unit.advertised
         proxy = {
@@ -130,7 +131,7 @@ class ContainerInstance:
         """The unit's addresses at which the program takes calls to its declared port."""
         self.on_listening: Callable[[], None] = lambda: None
         """Called after ``listening`` has changed."""
-        self.is_carried: Callable[[], bool] = self._has_public_listener
+        self.is_carried: Callable[[], bool] = lambda: True
         """Whether the proxy takes the unit's calls."""
 
     def follow(self, unit: Unit, failure: str) -> None:
@@ -146,14 +147,16 @@ class ContainerInstance:
 
     def listeners(self) -> list[InetSocket]:
         """The listening TCP sockets in the unit's network, also those of its proxy."""
-        return tcp_sockets(self._diagnostics, LISTENING)
+        return tcp_sockets(self.diagnostics, LISTENING)
 
     def has_listeners(self) -> bool:
         """Whether a proxy that opens its own listeners, such as Envoy, has done so."""
         needed = {OUTBOUND_PORT} if self.unit.is_job else {OUTBOUND_PORT, OTHER_PORTS}
         return needed <= {listener.port for listener in self.listeners()}
 
-    async def register(self, held: AsyncExitStack) -> None:
+    async def register(
+        self, held: AsyncExitStack, on_failure: Callable[[AgentError], None] = lambda _: None
+    ) -> None:
         """Wait for the agent and for a valid token. It stays registered until ``held`` closes."""
 
         async def obstacle() -> str:
@@ -161,6 +164,7 @@ class ContainerInstance:
             try:
                 await held.enter_async_context(self._agent.driver.hold(self.kept))
             except AgentError as error:
+                on_failure(error)
                 return f"the agent to accept the registration: {error}"
             return ""
 
@@ -201,7 +205,7 @@ class ContainerInstance:
             with suppress(OSError):  # the log has overflowed
                 packets = await asyncio.get_running_loop().sock_recv(udp_log, 65536)
                 if called := set(logged_ports(packets)) - dropped:
-                    waiting = waiting_udp_sockets(self._diagnostics)
+                    waiting = waiting_udp_sockets(self.diagnostics)
                     dropped |= called & {
                         each.port for each in waiting if not ip_address(each.host).is_loopback
                     }
@@ -228,13 +232,10 @@ class ContainerInstance:
             part[key] = value
             self._is_outdated.set()
 
-    def _has_public_listener(self) -> bool:
-        return any(listener.port == SIDECAR_PORT for listener in self.listeners())
-
     async def _check(self) -> Result:
         unit = self.unit
         if unit.is_undeclared:
-            result = Result("passing", "The container is running.")
+            result = Result("passing", f"The {'pod' if unit.pod else 'container'} is running.")
         else:
             result = self._find_program()
         if self._failure:
@@ -251,7 +252,7 @@ class ContainerInstance:
         """Learn where the program listens on its declared port."""
         unit, listeners = self.unit, self.listeners()
         if not (at_port := [listener for listener in listeners if listener.port == unit.port]):
-            return Result("critical", missing_listener(unit.port, listeners))
+            return Result("critical", missing_listener(unit.port, listeners, is_pod=bool(unit.pod)))
         self._change(self._proxy, "LocalServiceAddress", application_host(at_port, unit.addresses))
         if (listening := tuple(listening_addresses(at_port, unit.addresses))) != self.listening:
             self.listening = listening

@@ -10,6 +10,7 @@ import asyncio
 import os
 import socket
 import sys
+from collections.abc import Callable, Coroutine
 from typing import Final
 
 import lictor.process.structlog_import  # noqa: F401
@@ -70,19 +71,26 @@ class NodeProxy:
         self._stopping = stop_on_signal()
 
     async def run(self) -> None:
-        """Serve until a signal comes or the parent is gone, and then deregister."""
+        """Serve until a signal comes or the parent is gone."""
         asyncio.get_running_loop().add_reader(self._to_parent, self._receive)
         async with asyncio.TaskGroup() as tasks:
-            loops = [tasks.create_task(each()) for each in (self._refresh, self._follow_load)]
+            loops = [tasks.create_task(each()) for each in self._loops()]
             await self._stopping.wait()
+            await self._leave()
             for task in loops:
                 task.cancel()
+        await self._pool.close()
+
+    def _loops(self) -> list[Callable[[], Coroutine[object, None, None]]]:
+        return [self._refresh, self._follow_load]
+
+    async def _leave(self) -> None:
+        """Deregister the containers."""
         deadline = self._clock.now() + LEAVE_TIMEOUT
         for service in self._tasks.values():
             service.stopping.set()
         for service in tuple(self._tasks.values()):
             await self._clock.wait(service.has_left, until=deadline)
-        await self._pool.close()
 
     # -- the parent --------------------------------------------------------------------------------
 
@@ -99,7 +107,7 @@ class NodeProxy:
             self._lose_parent(error)
             return
         if isinstance(message, link.Opened):
-            self._add(ContainerService(self._shared, message, sockets))
+            self._add(self._new_service(message, sockets))
         elif isinstance(message, link.Node):
             self._follow(message)
 
@@ -108,6 +116,9 @@ class NodeProxy:
             log.error("parent lost", error=str(error))
         asyncio.get_running_loop().remove_reader(self._to_parent)
         self._stopping.set()
+
+    def _new_service(self, opened: link.Opened, sockets: list[socket.socket]) -> ContainerService:
+        return ContainerService(self._shared, opened, sockets)
 
     def _add(self, service: ContainerService) -> None:
         """An earlier start of the container has the same registration, and must leave first."""
@@ -147,15 +158,14 @@ class NodeProxy:
             self._changed.clear()
             stale, self._stale, now = self._stale, set(), clock.now()
             protocols = {service: service.protocol for service in self._services.values()}
-            peers = {proxy_id: Peer(now - since) for proxy_id, since in self._listed_at.items()}
-            for service, protocol in protocols.items():
-                peers[service.unit.proxy_id] = Peer(now - service.began, service.unit, protocol)
+            peers = self._peers(protocols, now)
             unsettled = {each for each in protocols if each.plane and not each.plane.is_settled}
             for service in (stale & protocols.keys()) | unsettled:
                 service.refresh(peers)
             serving = link.Serving(
                 processes=frozenset(each.process for each in protocols if protocols[each]),
                 registered=frozenset(each.process for each in protocols if each.plane),
+                obstacles={it.process.container: it.obstacle for it in protocols if it.obstacle},
             )
             if serving != reported or now >= report_at:
                 reported, report_at = serving, now + link.REPORT_INTERVAL
@@ -163,6 +173,12 @@ class NodeProxy:
             is_starting = any(each.plane and not each.plane.is_settled for each in protocols)
             until = now + STARTING_INTERVAL if is_starting else report_at
             await clock.wait(self._changed, until=until)
+
+    def _peers(self, protocols: dict[ContainerService, str], now: float) -> dict[str, Peer]:
+        peers = {proxy_id: Peer(now - since) for proxy_id, since in self._listed_at.items()}
+        for service, protocol in protocols.items():
+            peers[service.unit.proxy_id] = Peer(now - service.began, service.unit, protocol)
+        return peers
 
     async def _follow_load(self) -> None:
         """Let as many workers take new connections as the load needs. Open connections stay."""
@@ -190,7 +206,7 @@ class NodeProxy:
                 service.plane.supervisor.add_worker()
 
 
-def main(parent_descriptor: str, agent_socket: str) -> None:
+def main(parent_descriptor: str, agent_socket: str, proxy: type[NodeProxy] = NodeProxy) -> None:
     """Run the proxy. ``parent_descriptor`` is the number of its link to the parent."""
     runtime = system_runtime(batched_udp=False)
     LOGS.configure("info", json=False, wall=runtime.clock.wall)
@@ -198,11 +214,11 @@ def main(parent_descriptor: str, agent_socket: str) -> None:
 
     async def serve_node() -> None:
         agent = AgentLink(address, runtime, max_idle=IDLE_CONNECTIONS)
-        await NodeProxy(runtime, agent, socket.socket(fileno=int(parent_descriptor))).run()
+        await proxy(runtime, agent, socket.socket(fileno=int(parent_descriptor))).run()
         os._exit(0)  # what still drains has lost its worker
 
     run_main(serve_node())
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], sys.argv[2])

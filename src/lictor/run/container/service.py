@@ -54,6 +54,9 @@ class Shared(NamedTuple):
 class ContainerService:
     """Serves one start of a container. It owns ``sockets``, which came with ``opened``."""
 
+    MAY_FORWARD = False
+    """See :class:`Resolver`."""
+
     def __init__(
         self, shared: Shared, opened: link.Opened, sockets: Sequence[socket.socket]
     ) -> None:
@@ -67,6 +70,11 @@ class ContainerService:
         self.has_left = asyncio.Event()
         """Set once its registration is gone, so that a successor can have the same ID."""
         self.plane: DataPlane | None = None
+        self.obstacle = ""
+        """Why it has no data plane yet, if that is worth reporting."""
+        self._agent = shared.agent
+        """The agent, with the token of the container's service."""
+        self._tasks = asyncio.TaskGroup()
         self._instance: ContainerInstance | None = None
         self._neighbors = Neighbors()
         self._failure = ""
@@ -141,19 +149,24 @@ class ContainerService:
         network = SuppliedNetwork(self._supply, name_server)
         CONNECTOR_OPTIONS.set(network.connector_options())  # for JWT keys and spans
         runtime = replace(shared.runtime, network=network)
-        new_udp = partial(self._supply.take, Kind.UDP)
-        resolver = Resolver(shared.agent, runtime.clock, self._snapshot, new_socket=new_udp)
+        resolver = Resolver(
+            self._agent,
+            runtime.clock,
+            self._snapshot,
+            may_forward=self.MAY_FORWARD,
+            new_socket=partial(self._supply.udp, name_server),
+        )
         with closing(self._supply.take(Kind.DIAGNOSTICS)) as diagnostics:
             instance = self._instance = ContainerInstance(
-                shared.agent, runtime, self.unit, diagnostics
+                self._agent, runtime, self.unit, diagnostics
             )
-            instance.is_carried = lambda: bool(self.protocol)
             instance.on_listening = partial(shared.on_change, self)
             instance.follow(self.unit, self._failure)
             try:
                 async with asyncio.TaskGroup() as tasks:
+                    self._tasks = tasks
                     resolving = tasks.create_task(resolver.serve(self._dns, (name_server, 53)))
-                    keeping = tasks.create_task(self._keep(instance, runtime, tasks, predecessor))
+                    keeping = tasks.create_task(self._keep(instance, runtime, predecessor))
                     await self.stopping.wait()
                     resolving.cancel()
                     keeping.cancel()
@@ -161,37 +174,37 @@ class ContainerService:
                 self.plane = self._instance = None
 
     async def _keep(
-        self,
-        instance: ContainerInstance,
-        runtime: Runtime,
-        tasks: asyncio.TaskGroup,
-        predecessor: asyncio.Event | None,
+        self, instance: ContainerInstance, runtime: Runtime, predecessor: asyncio.Event | None
     ) -> None:
         """Keep the instance registered until cancelled. The data plane outlasts that, to drain."""
         if predecessor is not None:
             await predecessor.wait()
-        if self.unit.needs_envoy:  # its first configuration must have them
-            instance.set_neighbors(self._neighbors)
+        token = ServiceToken("", "", self._agent.http.credential)
+        on_change = partial(self._shared.on_change, self)
+        around = Surroundings(ProxyAgent(self._shared.watches, token), runtime, instance, on_change)
         try:
             async with AsyncExitStack() as registration:
-                await instance.register(registration)
-                self.plane = self._new_plane(instance, runtime)
+                await self._register(instance, registration)
+                self.plane = self._new_plane(around)
                 self.plane.feed.set_neighbors(self._neighbors)
-                tasks.create_task(self.plane.serve(self.stopping))
+                self._tasks.create_task(self.plane.serve(self.stopping))
                 self._shared.on_change(self)
                 await instance.run(self._udp_log)
         finally:
             if self.stopping.is_set():
                 self.has_left.set()
 
-    def _new_plane(self, instance: ContainerInstance, runtime: Runtime) -> DataPlane:
-        shared = self._shared
-        agent = ProxyAgent(shared.watches, ServiceToken("", "", shared.agent.http.credential))
-        around = Surroundings(agent, runtime, instance, partial(shared.on_change, self))
+    async def _register(self, instance: ContainerInstance, held: AsyncExitStack) -> None:
+        instance.is_carried = lambda: bool(self.protocol)
+        if self.unit.needs_envoy:  # its first configuration must have them
+            instance.set_neighbors(self._neighbors)
+        await instance.register(held)
+
+    def _new_plane(self, around: Surroundings) -> DataPlane:
         if self.unit.needs_envoy:
             return EnvoyPlane(around)
         sockets = [self._supply.channel, *self._listeners]
-        return BuiltinPlane(around, shared.pool, self._opened.name_server.encode(), sockets)
+        return BuiltinPlane(around, self._shared.pool, self._opened.name_server.encode(), sockets)
 
     def _snapshot(self) -> Snapshot | None:
         return self.plane.feed.snapshot if self.plane else None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, override
 
 from lictor.connect.proxy.io.name_lookup import look_up_at
-from lictor.connect.proxy.io.supply import Kind, SocketSupply
+from lictor.connect.proxy.io.supply import SocketSupply
 from lictor.runtime.system import SystemNetwork
 
 
@@ -23,7 +23,7 @@ class SuppliedNetwork(SystemNetwork):
 
     def __init__(self, supply: SocketSupply, name_server: str) -> None:
         self._supply = supply
-        self._look_up = partial(look_up_at, name_server, partial(supply.take, Kind.UDP))
+        self._look_up = partial(look_up_at, name_server, partial(supply.udp, name_server))
 
     @override
     async def connect_stream[ProtocolT: asyncio.BaseProtocol](

@@ -1,1 +1,1 @@
-"""The two containers that ``lictor connect inject`` adds to a pod."""
+"""The programs for pods: the init container, the node proxy, and the relay of probes."""

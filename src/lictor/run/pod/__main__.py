@@ -1,49 +1,53 @@
-"""Installs a pod's firewall rules as root, or runs its sidecar without any privilege."""
+"""A pod's init container: waits until the node has closed the pod's ports, and carries its calls.
+
+Every pod's start waits for this program, so it imports next to nothing. No other container of the
+pod runs yet, so only the node can answer.
+"""
 
 from __future__ import annotations
 
-import os
 import signal
+import socket
 import sys
+from time import sleep
+from typing import Final
 
-import msgspec
-from msgspec.structs import replace
+RELAY: Final = ("127.0.0.1", 15020)
+"""The port is ``PROBE_PORT`` of ``lictor.connect.units.model``."""
+TIMEOUT: Final = 5.0
+MIN_PAUSE: Final = 0.02
+MAX_PAUSE: Final = 1.0
+QUIET_TIME: Final = 2.0
+"""Seconds of a wait that are not worth a log line."""
+NO_PROXY: Final = "Lictor's proxy on this node: see the node's pod of the DaemonSet lictor-proxy"
 
-from lictor.connect.firewall.kernel import FirewallError
-from lictor.connect.records import POD_NAME
-from lictor.connect.units.model import CLOSED, POD_NETWORK, SIDECAR_PORT, Unit
 
-from .network import capture_pod, listen
+def obstacle() -> str:
+    """What the pod waits for; empty once it may start."""
+    try:
+        with socket.socket() as link:
+            link.settimeout(TIMEOUT)
+            link.connect(RELAY)
+            link.sendall(b"GET /ready HTTP/1.0\r\n\r\n")
+            head, _, body = link.makefile("rb").read().partition(b"\r\n\r\n")
+    except OSError:
+        return NO_PROXY
+    return "" if head.startswith(b"HTTP/1.1 200 ") else body.decode(errors="replace") or NO_PROXY
 
 
 def main() -> None:
-    """Install the pod's firewall rules, or run its sidecar.
-
-    The first argument is ``rules`` or ``sidecar``, and the second is the settings as JSON.
-    """
+    """Wait. The second argument is the pod's settings, which the node reads from Kubernetes."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 would ignore it
-    addresses = tuple(sorted(os.environ["POD_IPS"].split(","), key=lambda address: ":" in address))
-    injected = msgspec.json.decode(sys.argv[2], type=Unit)
-    settings = replace(
-        injected,
-        meta=injected.meta | {POD_NAME: os.environ["POD_NAME"]},
-        container=os.environ["POD_UID"].replace("-", ""),
-        interfaces=addresses,
-        networks=(POD_NETWORK,),
-        address=addresses[0],
-        advertised=(addresses[0], SIDECAR_PORT),
-    )
-    if sys.argv[1] == "sidecar":
-        sockets = listen(settings)
-        from .main import run
-
-        run(settings, sockets)
-        return
-    try:
-        capture_pod(settings)
-    except (FirewallError, OSError) as error:
-        sys.exit(f"Error: cannot take over the pod's network: {error}")
-    sys.stderr.write(f"{CLOSED}\n")
+    if sys.argv[1:2] != ["wait"]:
+        sys.exit("Error: this image has no sidecar. Apply the pod's manifest without `inject`.")
+    waited, logged = 0.0, ""
+    while waiting_for := obstacle():
+        if waiting_for != logged and waited >= QUIET_TIME:
+            sys.stderr.write(f"Waiting: {waiting_for}\n")
+            logged = waiting_for
+        sleep(pause := min(max(waited / 20, MIN_PAUSE), MAX_PAUSE))
+        waited += pause
+    sys.stderr.write("The pod is in the mesh.\n")
 
 
 if __name__ == "__main__":

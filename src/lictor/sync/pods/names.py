@@ -8,7 +8,6 @@ from lictor.connect.records import POD_INIT_CONTAINER
 
 INIT: Final = POD_INIT_CONTAINER
 """The init container that the webhook adds. Its last argument is the pod's settings, as JSON."""
-RULES: Final = "lictor-rules"
 SIDECAR: Final = "lictor-sidecar"
 """The init container of a pod with a sidecar of 0.6.0, which has the same last argument."""
 UID_META: Final = "pod-uid"
@@ -16,9 +15,6 @@ UID_META: Final = "pod-uid"
 LABEL: Final = "lictor-mesh"
 """The label by which the sync selects the pods of the mesh."""
 AUTH_METHOD: Final = "pods"
-AUDIENCE: Final = "lictor"
-TOKEN_FOLDER: Final = "/run/login"  # noqa: S105 - a name
-NODE_FOLDER: Final = "/run/lictor-mesh"
 NAME: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 SEPARATOR: Final = "--"
 """Joins the parts of a service's name, ``ACCOUNT--NAMESPACE``.

@@ -1,23 +1,16 @@
-"""Computes the table that tells one node's sidecars about the pods and Services. Pure.
-
-Any user who may create a pod writes that pod's sidecar settings. So the settings are checked here,
-and they can name only a service of the pod's own namespace.
-"""
+"""Computes the table that tells one node's proxy about the pods and Services. Pure."""
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.intentions.gaps import Gap
 from lictor.connect.records import Backend
 from lictor.connect.units import mesh_labels
-from lictor.connect.units.labels import BOOLEANS, MAX_NUMBER, MESH, PUBLIC
+from lictor.connect.units.labels import PUBLIC
 from lictor.connect.units.model import (
     POD_NETWORK,
     SIDECAR_PORT,
@@ -29,7 +22,7 @@ from lictor.connect.units.model import (
 from lictor.sync.errors import Problem
 from lictor.sync.objects import SERVICE_LABEL, Endpoint, EndpointSlice, Pod, Port, Service
 
-from .names import NAME, SEPARATOR, SIDECAR
+from .settings import has_sidecar, title, unit_of
 
 LINGER: Final = 1.8
 """Seconds for which a Service's port stays in the table after its last pod in the mesh has left.
@@ -54,7 +47,7 @@ class _Backend(NamedTuple):
         return self.port in self.pod.public
 
     def for_table(self) -> Backend:
-        """The pod as others call it: through its sidecar if the target port is public."""
+        """The pod as others call it: at its proxy's port if the target port is public."""
         port = SIDECAR_PORT if self.is_public else self.port
         return Backend(self.pod.proxy_id, self.endpoint.addresses[0], port)
 
@@ -92,7 +85,7 @@ class LingeringFrontends:
 
 
 class Plan:
-    """Computes the ``table`` for the sidecars on ``node``, and the ``problems`` to report.
+    """The ``table`` and the ``units`` for the proxy on ``node``, and the ``problems`` to report.
 
     ``owners`` maps a service name to the namespace whose pods may use it without a suffix.
     """
@@ -106,75 +99,58 @@ class Plan:
         node: str,
         owners: Mapping[str, str],
     ) -> None:
-        self._node, self._owners = node, owners
+        self._node = node
         self._by_host: dict[str, Member] = {}
         self._local: dict[str, Unit] = {}
         """The settings of this node's pods, by proxy ID."""
         self._instances: dict[str, list[Pod]] = defaultdict(list)
         """The pods that are in the catalog, by service."""
         self.problems: list[Problem] = []
+        self.units: list[Unit] = []
+        """The pods that the node's proxy serves."""
+        self.has_sidecars = False
+        """Whether the node also has pods with a sidecar of 0.6.0."""
         members, failures, names = {}, {}, {}
         # an address belongs to the newest pod that has it
         for pod in sorted(pods, key=_creation_order):
             if pod.status.phase in {"Succeeded", "Failed"}:
                 continue
-            if (unit := self._settings_of(pod)) is None or unit.pod is None:
+            if (unit := unit_of(pod, owners)) is None or unit.pod is None:
                 continue
             addresses = tuple((POD_NETWORK, address.ip) for address in pod.status.addresses)
             found = mesh_labels.member(unit, unit.pod.exposed, addresses)
             self._by_host |= {host: found for _, host in addresses}
-            members[unit.container] = replace(found, port=0)  # the pod's own rules know that port
+            # the pod's own rules lead its declared port to its proxy, unless that port is public
+            is_direct = unit.port and unit.port not in found.public
+            routed_port = unit.port if is_direct else SIDECAR_PORT
+            members[unit.container] = replace(found, port=0, routed_port=routed_port)
             self._instances[unit.name] += [pod] if unit.port else []
             if pod.spec.node_name == node:
                 names[unit.container], failures[unit.container] = unit.name, _failure(pod)
                 self._local[found.proxy_id] = unit
+                self.has_sidecars |= has_sidecar(pod)
+                self.units += [] if has_sidecar(pod) else [unit]
         by_service = defaultdict(list)
         for each in slices:
             key = each.metadata.namespace, each.metadata.labels.get(SERVICE_LABEL)
             by_service[key].append(each)
+        ordered = sorted(services, key=title)
         frontends = [
             frontend
-            for service in sorted(services, key=_name)
+            for service in ordered
             for port in service.spec.ports
             for frontend in self._frontend(
                 service, port, by_service[service.metadata.namespace, service.metadata.name]
             )
         ]
-        self.table = Table((), failures, tuple(members.values()), tuple(frontends), names)
-
-    def gaps(self, local: Iterable[Pod]) -> Iterator[Gap]:
-        """The pods among ``local`` that ask for the mesh, but have no sidecar."""
-        for pod in local:
-            annotations = pod.metadata.annotations
-            asks = MESH in annotations and not BOOLEANS.get(annotations.get("lictor.ignore", ""))
-            if asks and pod.status.phase == "Running" and self._settings_of(pod) is None:
-                cause = "it has no sidecar: pass its manifest through `lictor connect inject`"
-                yield Gap(_name(pod), "this pod", cause)
-
-    def _settings_of(self, pod: Pod) -> Unit | None:
-        texts = [
-            container.args[-1]
-            for container in pod.spec.init_containers
-            if container.name == SIDECAR and container.args
-        ]
-        try:
-            unit = msgspec.json.decode(texts[0], type=Unit)
-        except IndexError, ValueError:
-            return None
-        ports = [
-            unit.port or 1,
-            *(number for number, _ in unit.public),
-            *(unit.pod.exposed if unit.pod else ()),
-        ]
-        has_valid_ports = all(0 < number <= MAX_NUMBER for number in ports)
-        if not (re.fullmatch(NAME, unit.name) and has_valid_ports):
-            return None
-        namespace = pod.metadata.namespace
-        # the name could be another namespace's, and the address that of the node
-        if SEPARATOR in namespace or pod.spec.host_network:
-            return None
-        suffix = "" if self._owners.get(unit.name) == namespace else SEPARATOR + namespace
-        return replace(unit, name=unit.name + suffix, container=pod.metadata.uid.replace("-", ""))
+        name_servers = {
+            host: _addresses(by_service[service.metadata.namespace, service.metadata.name])
+            for service in ordered
+            if any((port.port, port.protocol) == (53, "UDP") for port in service.spec.ports)
+            for host in service.spec.cluster_ips
+        }
+        listed = tuple(members.values())
+        self.table = Table((), failures, listed, tuple(frontends), names, name_servers)
 
     def _endpoints(
         self, service: Service, port: Port, slices: Sequence[EndpointSlice]
@@ -211,26 +187,19 @@ class Plan:
             return []  # only pods outside the mesh are ready
         ready = ready or [backend for backend in meshed if backend.endpoint.conditions.terminating]
         pod_counts = Counter(backend.pod.service for backend in ready or meshed)
-        (name, _), *others = pod_counts.most_common()
-        if others and any(backend.pod.proxy_id in self._local for backend in meshed):
-            reason = f"only the pods of {name} get its calls: give all its pods one service account"
-            self.problems.append(Problem(_name(service), reason))
-        backends = {  # a pod with two addresses keeps the first
-            backend.pod.proxy_id: backend.for_table()
-            for backend in reversed(ready)
-            if backend.pod.service == name
-        }
-        listed = tuple(sorted(backends.values()))
+        ((name, _),) = pod_counts.most_common(1)
+        # a pod with two addresses keeps the first
+        by_pod = {it.pod.proxy_id: (it.pod.service, it.for_table()) for it in reversed(ready)}
+        backends = sorted(by_pod.values())
+        listed = tuple(backend for owner, backend in backends if owner == name)
+        others = tuple((owner, backend) for owner, backend in backends if owner != name)
         # routes choose among all instances, so they could lead away from the Service's pods
         selects_all = bool(spec.selector) and all(
             spec.selector.items() <= pod.metadata.labels.items() for pod in self._instances[name]
         )
         is_declared = selects_all and all(backend.is_declared for backend in ready or meshed)
-        return [
-            Frontend(
-                name, hosts, port.port, listed, is_declared, spec.session_affinity == "ClientIP"
-            )
-        ]
+        is_sticky = spec.session_affinity == "ClientIP"
+        return [Frontend(name, hosts, port.port, listed, is_declared, is_sticky, others)]
 
     def _report_closed(self, service: Service, protocol: str, meshed: list[_Backend]) -> None:
         """Report the ports of this node's pods that the Service needs, but that are closed."""
@@ -244,19 +213,20 @@ class Plan:
                 reason = (
                     f"its pods' port {port} is closed to {closed}: to open it, add it to {PUBLIC}"
                 )
-                self.problems.append(Problem(_name(service), reason))
+                self.problems.append(Problem(title(service), reason))
 
 
 def _is_ready(endpoint: Endpoint) -> bool:
     return endpoint.conditions.ready is not False
 
 
-def _name(resource: Pod | Service) -> str:
-    return f"{resource.metadata.namespace}/{resource.metadata.name}"
+def _addresses(slices: Iterable[EndpointSlice]) -> tuple[str, ...]:
+    endpoints = (endpoint for each in slices for endpoint in each.endpoints or ())
+    return tuple(sorted({host for endpoint in endpoints for host in endpoint.addresses[:1]}))
 
 
 def _creation_order(pod: Pod) -> tuple[str, str]:
-    return pod.metadata.creation_timestamp or "", _name(pod)
+    return pod.metadata.creation_timestamp or "", title(pod)
 
 
 def _failure(pod: Pod) -> str:
