@@ -15,8 +15,8 @@ from lictor.registry.model.records import CheckServiceNode
 from .calls import PROXY
 from .cluster import first_names
 from .facts import Facts, Finding, Unknown, error, known, warning
+from .kubernetes import PROXY_LOG
 from .mesh import require_all_proxies
-from .pods import PROXY_LOG
 
 NOT_LISTENING: Final = (
     "Let the program listen at that port, and not only on loopback, or correct the caller's port."

@@ -27,9 +27,9 @@ from .containers import (
     relabelling,
 )
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
+from .kubernetes import PROXY_LOG
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
-from .pods import PROXY_LOG
 
 MIN_REQUESTS: Final = 3
 """Fewer failures or denials on an edge are no finding."""
