@@ -28,7 +28,7 @@ HOW_TO_START: Final[dict[Kind, str]] = {
     "pod": "a pod with the annotation lictor.meta.version: {0} or the label "
     "app.kubernetes.io/version: {0}",
     "container": "a container with the label lictor.meta.version: {0}",
-    "program": "a program with `lictor run -meta=version={0}`",
+    "program": "a program with the flag -meta=version={0}",
 }
 """By the kind of instance, with the version as its argument."""
 
