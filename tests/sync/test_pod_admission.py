@@ -164,11 +164,10 @@ def test_the_version_is_the_annotation_or_else_a_label(annotations, labels, vers
         ("front:80, api--other", "api--other, front--shop:80"),
         ("backup--", "backup"),
         ("*--monitoring, *", "*--monitoring, *--shop"),
-        ("db, cache", "cache--shop, db"),
     ],
 )
 def test_a_bare_caller_belongs_to_the_pods_namespace(text, allowed):
-    result = admitted(pod({"lictor.allow": text}), plain_names={"db": "shop", "cache": "other"})
+    result = admitted(pod({"lictor.allow": text}))
     assert (settings(result).name, settings(result).allow) == ("web", allowed)
 
 

@@ -113,7 +113,7 @@ async def call(cluster):
     """Call a running webhook as the API server does, and return the status and the body."""
     trust = Trust(cluster.api, "mesh", cluster.clock)
     await cluster.rounds([trust], 0, rotation.SETTLE)
-    webhook = Webhook(cluster.api, cluster.clock, image="image", plain_names={})
+    webhook = Webhook(cluster.api, cluster.clock, image="image")
     async with serving(webhook, trust, "127.0.0.1", 0) as port:
 
         async def call(path, body=None):

@@ -65,7 +65,7 @@ spec:
     spec:
       {{- include "lictor.pod" . | nindent 6 }}
       {{- include "lictor.placement" .Values.webhook | nindent 6 }}
-      {{- include "lictor.user" 60088 | nindent 6 }}
+      {{- include "lictor.user" 60087 | nindent 6 }}
       serviceAccountName: lictor-webhook
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
@@ -81,9 +81,6 @@ spec:
           command: [python3, -m, lictor.sync.pods.webhook]
           args:
             - {{ include "lictor.image" . }}
-            {{- range $name, $namespace := .Values.names }}
-            - {{ print $name "=" $namespace | quote }}
-            {{- end }}
           ports:
             - {name: https, containerPort: 8443}
           startupProbe:

@@ -10,10 +10,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import replace
 
-from lictor.connect.intentions import allow_label
 from lictor.connect.intentions.flows import PROTOCOLS
 from lictor.connect.units import labels, mesh_labels
 from lictor.connect.units.labels import ALLOW, BALANCE, MESH, PUBLIC, Port, Unusable
@@ -44,8 +43,6 @@ class Context(Struct, frozen=True, kw_only=True):
     """The name of the pod's top owner."""
     account_alias: str = ""
     """The name that an annotation gives the pod's service account at a login."""
-    plain_names: Mapping[str, str] = field(default_factory=dict)
-    """The namespace of each service whose name has no suffix."""
 
 
 class Admission(NamedTuple):
@@ -167,7 +164,9 @@ def _settings(
     try:
         public = mesh_labels.public_ports(published, annotations)
         settings = mesh_labels.requested(annotations, exposed, public, published=public)
-        allow = None if allow_text is None else _allowed_callers(allow_text, context)
+        allow = (
+            None if allow_text is None else labels.allowed_callers(allow_text, context.namespace)
+        )
     except Unusable as error:
         words = rf"\b({'|'.join(_POD_WORDS)})(?=s?\b)"
         raise Unusable(re.sub(words, lambda match: _POD_WORDS[match[1]], str(error))) from error
@@ -182,15 +181,6 @@ def _settings(
         pod=PodSettings(tuple(port.number for port in exposed), relayed),
         meta=settings.meta | {"external-source": "kubernetes"},
         allow=allow,
-    )
-
-
-def _allowed_callers(text: str, context: Context) -> str:
-    """Return the annotation ``lictor.allow`` with the names that the mesh uses."""
-    plain = {f"{name}{names.SEPARATOR}{space}": name for name, space in context.plain_names.items()}
-    entries = allow_label.parse(labels.allowed_callers(text, context.namespace))
-    return allow_label.as_text(
-        it._replace(caller=plain.get(it.caller, it.caller)) for it in entries
     )
 
 

@@ -1,4 +1,4 @@
-"""Runs the webhook in a pod of the Helm chart. The arguments are ``IMAGE [NAME=NAMESPACE]...``."""
+"""Runs the webhook in a pod of the Helm chart. The argument is Lictor's image."""
 
 from __future__ import annotations
 
@@ -23,15 +23,14 @@ from .trust import Trust
 PORT: Final = 8443
 
 
-async def main(image: str, *plain_names: str) -> None:
+async def main(image: str) -> None:
     """Serve until SIGTERM, and then finish the open requests."""
     clock = SystemClock()
     LOGS.configure("info", json=False, wall=clock.wall)
     host, port = (os.environ[f"KUBERNETES_SERVICE_{it}"] for it in ("HOST", "PORT"))
     api = ApiServer(str(URL.build(scheme="https", host=host, port=int(port))), SERVICE_ACCOUNT)
     trust = Trust(api, (SERVICE_ACCOUNT / "namespace").read_text("ascii"), clock)
-    owners = {name: space for name, _, space in (each.partition("=") for each in plain_names)}
-    async with serving(Webhook(api, clock, image=image, plain_names=owners), trust, None, PORT):
+    async with serving(Webhook(api, clock, image=image), trust, None, PORT):
         renewing = asyncio.create_task(trust.run())
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, renewing.cancel)
         with suppress(asyncio.CancelledError):

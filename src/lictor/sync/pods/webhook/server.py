@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from typing import Any, Final
@@ -42,13 +42,10 @@ class _Review(msgspec.Struct):
 
 
 class Webhook:
-    """Answers reviews of new pods. The other arguments are those of :class:`Context`."""
+    """Answers reviews of new pods. Their init container gets ``image``."""
 
-    def __init__(
-        self, api: ApiServer, clock: Clock, *, image: str, plain_names: Mapping[str, str]
-    ) -> None:
-        self._api, self._clock = api, clock
-        self._image, self._plain_names = image, plain_names
+    def __init__(self, api: ApiServer, clock: Clock, *, image: str) -> None:
+        self._api, self._clock, self._image = api, clock, image
         self._turns = asyncio.Semaphore(MAX_REVIEWS)
 
     async def review(self, request: web.Request) -> web.Response:
@@ -66,7 +63,7 @@ class Webhook:
         return web.json_response(review | {"response": response})
 
     async def _decide(self, asked: _Request) -> Object:
-        known = Context(namespace=asked.namespace, image=self._image, plain_names=self._plain_names)
+        known = Context(namespace=asked.namespace, image=self._image)
         try:
             context = await lookup.complete(known, asked.object, self._api)
             patch, warnings = admit(asked.object, context)
