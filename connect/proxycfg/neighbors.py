@@ -203,11 +203,14 @@ def _part_behind(
 def _abandoned_versions(whole: Upstream) -> Iterator[str]:
     """The clusters of the service's own subsets that have no ready pod, and no failover with one.
 
-    A Deployment replaces its pods, whatever version a rollout has chosen.
+    A Deployment replaces its pods, whatever version was chosen for the calls that no route takes.
     """
     assert whole.chain is not None
     chain = whole.chain
-    for resolver in (node.resolver for node in chain.nodes.values() if node.resolver):
+    last = chain.nodes[chain.start_node]
+    last = chain.nodes[last.routes[-1].next_node] if last.routes else last
+    ends = [chain.nodes[split.next_node] for split in last.splits or ()] or [last]
+    for resolver in (node.resolver for node in ends if node.resolver):
         target = chain.targets[resolver.target]
         is_own = (target.service, target.datacenter) == (whole.name, chain.datacenter)
         listed = (each for name in resolver.targets for each in whole.clusters[name].endpoints)

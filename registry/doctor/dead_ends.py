@@ -62,12 +62,10 @@ class Catalog:
     def pods_instead(self, branch: Branch) -> list[CheckServiceNode]:
         """The ready pods that take the calls to a Service for ``branch``, which is a dead end.
 
-        They do so only in place of a version that a rollout chose.
+        They do so only in place of a subset that no route has named.
         """
         target = branch.targets[0]
-        resolver = self._entries.resolver(target.service)
-        is_version = resolver is not None and target.service_subset in release.generated(resolver)
-        if not is_version or branch.chosen_by.startswith("service-router/"):
+        if not target.service_subset or branch.chosen_by.startswith("service-router/"):
             return []
         instances = metered(self._meshed.get(target.service.lower(), ()))
         return [each for each in instances if _is_pod(each) and is_healthy(each)]
