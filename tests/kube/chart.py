@@ -9,7 +9,6 @@ import re
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 from containers.shell import run, works
 from containers.story import expect
@@ -17,6 +16,7 @@ from support import programs
 
 from kube.host import LICTOR, PODS, SERVICES, Host
 from kube.images import LICTOR as IMAGE
+from kube.node import FIRST
 from kube.story import CHART, Story
 from kube.writer import Writer
 from lictor.client.http.settings import ConnectionSettings
@@ -116,8 +116,8 @@ class ChartStory(Story):
             for secret in (token, self.secret("lictor-agent")["invitation"], b"PRIVATE KEY"):
                 expect(secret not in release, "no secret in the release")
             (agent,) = self.get("pods", "-l", "app.kubernetes.io/component=agent")["items"]
-            volumes = Path("/var/lib/kubelet/pods", agent["metadata"]["uid"], "volumes")
-            files = [*volumes.rglob("*"), *Path("/var/lib/lictor-agent").rglob("*")]
+            volumes = FIRST.path(f"/var/lib/kubelet/pods/{agent['metadata']['uid']}/volumes")
+            files = [*volumes.rglob("*"), *FIRST.path("/var/lib/lictor-agent").rglob("*")]
             expect(not any(token in it.read_bytes() for it in files if it.is_file()), "no token")
             account = "--as=system:serviceaccount:lictor:lictor-agent"
             can_read = "kubectl", "-nlictor", "auth", "can-i", "get", "secret/lictor-management"
@@ -181,7 +181,7 @@ class ChartStory(Story):
             corefile += f"consul:53 {{\n    errors\n    forward . {dns}\n}}\n"
             patch = json.dumps({"data": {"Corefile": corefile}})
             self.kubectl("patch", "configmap/coredns", "-p", patch, namespace="kube-system")
-            self.kubectl("rollout", "restart", "deploy/coredns", namespace="kube-system")
+            self.kubectl("rollout", "restart", "daemonset/coredns", namespace="kube-system")
             lookup = "exec", "web", "--", "getent", "hosts", "consul.lictor.svc.cluster.local"
             found = self.until("the alias", lambda: self.kubectl(*lookup, namespace="shop"))
             expect(found.split()[0] in self.addresses(), f"a server's address: {found}")
@@ -190,7 +190,7 @@ class ChartStory(Story):
         hosts, writer = self.hosts(), self.writers[0]
         with self.steps("all pods deleted, until all are ready"), writer.running():
             self.kubectl("delete", "pods", "--all", "--wait=false")
-            self.until_ready(7)
+            self.until_ready()
         with self.steps("the host has found the servers, and every agent is the same"):
             host.until_ready()
             self.until("the hosts", self.hosts, lambda it: it == hosts)
@@ -201,7 +201,7 @@ class ChartStory(Story):
         with self.writing("a server's volume deleted, until it votes again"):
             self.kubectl("delete", "--wait=false", f"pvc/data-{SERVERS[1]}")
             self.kubectl("delete", f"pod/{SERVERS[1]}")
-            self.until_ready(7)
+            self.until_ready()
             self.until("three voters", self.voters, lambda it: it == SERVERS)
 
     def make_writers(self) -> list[Writer]:
@@ -214,7 +214,7 @@ class ChartStory(Story):
             server_name="server.dc1.consul",
             token=secret["token"].decode(),
         )
-        agent = ConnectionSettings(address=f"unix://{SOCKET}", token=service.token)
+        agent = ConnectionSettings(address=f"unix://{FIRST.path(SOCKET)}", token=service.token)
         return [Writer("service", service), Writer("agent", agent)]
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""A host beside the node: a network namespace of its own, in which an agent can run."""
+"""A host beside the nodes: a network namespace of its own, in which an agent can run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from containers.shell import run
 
 from kube.story import Story
 
-PODS, SERVICES = "10.244.0.0/22", "10.96.0.0/16"
+PODS, SERVICES = "10.244.0.0/16", "10.96.0.0/16"
 LICTOR = str(Path(sys.executable).with_name("lictor"))
 
 
@@ -35,6 +35,11 @@ class Host:
     def route(self, *networks: str) -> None:
         for each in networks or (PODS, SERVICES):
             self.run("ip", "route", "add", each, "via", self._gateway)
+
+    def unplug(self) -> None:
+        """Remove the host's network, so that its name and number are free again."""
+        run("ip", "netns", "exec", self.name, "ip", "link", "delete", "eth0", seconds=10)
+        run("ip", "netns", "delete", self.name, seconds=10)
 
     def run(self, *words: str) -> str:
         return run("ip", "netns", "exec", self.name, *words, cwd=self.story.folder, seconds=60)

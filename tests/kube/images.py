@@ -7,22 +7,27 @@ from __future__ import annotations
 
 import argparse
 import shutil
+import tempfile
 from collections.abc import Collection
 from importlib.util import find_spec
 from pathlib import Path
 
 from containers import engine, image, packaged, probe
 from containers.shell import CommandFailed, Steps, run
+from containers.upgrade import WITH_SIDECARS
+from support import releases
 from support.processes import REPOSITORY
 
 from kube import node
 
 LICTOR = "local/lictor:1"
+RELEASE = "local/release:1"
+"""The last release with sidecars in pods."""
 ARCHIVE = "node-images.tar"
 
 
 def build(names: Collection[str], directory: Path, steps: Steps) -> Path:
-    """The archive with Lictor and ``names``, such as ``stock`` and those of ``image.STOCK``."""
+    """The archive with Lictor and ``names``, such as ``stock``, ``release`` and ``nginx``."""
     image.fetch(steps)
     if packaged.IMAGES.keys() & names:
         packaged.fetch(steps)
@@ -44,6 +49,16 @@ def _build_stock(context: Path) -> None:
     image.build(f"{packaged.PREFIX}stock", steps, "--file=-", context)
 
 
+def _build_release(flags: Collection[str]) -> None:
+    """Build the release with today's libraries, since only those are there without a network."""
+    with tempfile.TemporaryDirectory() as folder:
+        source = Path(folder, "source")
+        releases.export(WITH_SIDECARS, source)
+        shutil.copy(REPOSITORY / "requirements.lock", source)
+        tag = f"--tag={packaged.PREFIX}release"
+        run("docker", "build", "--quiet", *flags, tag, source, seconds=image.MAKE_SECONDS)
+
+
 def _build_in_engine(names: Collection[str], directory: Path) -> None:
     steps, seconds = Steps(), image.MAKE_SECONDS
     with engine.started(directory, None, steps):
@@ -52,6 +67,9 @@ def _build_in_engine(names: Collection[str], directory: Path) -> None:
             packaged.build(steps)
         if "stock" in names:
             _build_stock(directory / "stock")
+        if "release" in names:
+            with steps(f"The image of {WITH_SIDECARS}"):
+                _build_release(flags)
         with steps("Lictor's image, and the archive"):
             run("docker", "build", "--quiet", *flags, "--tag", LICTOR, REPOSITORY, seconds=seconds)
             tags = {name: f"local/{name}:1" for name in names}

@@ -1,4 +1,4 @@
-"""Fetches the programs of a Kubernetes node, and runs a command on such a node with ``node.sh``."""
+"""Fetches the programs of Kubernetes, starts nodes with ``nodes.sh``, and acts on one node."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import signal
 import subprocess
 import zlib
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from containers import engine
@@ -23,7 +24,8 @@ CONDA = (
 )
 DEBIAN = ("containerd", "runc", "containernetworking-plugins", "busybox-static")
 PROGRAMS = processes.peers() / f"node-{zlib.crc32(repr((CONDA, DEBIAN)).encode()):08x}"
-VARIABLES = ("PATH", "KUBECONFIG", "KUBECACHEDIR", "KUBE_NODE_STATE", "CONTAINERD_NAMESPACE")
+STATE = "KUBE_NODE_STATE"
+"""The variable with the folder of the running cluster. It is set only beside that cluster."""
 
 
 def missing() -> list[str]:
@@ -54,30 +56,70 @@ def fetch(steps: Steps) -> None:
         done.touch()
 
 
-def run_on_node(command: Sequence[str | Path], directory: Path, archive: Path) -> int:
-    """Run ``command`` on a new node that has the images in ``archive``; return its exit code."""
-    script = Path(__file__).with_name("node.sh")
-    with subprocess.Popen(["bash", script, PROGRAMS, directory / "pid", archive, *command]) as node:
-        former = signal.signal(signal.SIGTERM, lambda *_: node.terminate())
+def run_beside_nodes(command: Sequence[str | Path], count: int, archive: Path) -> int:
+    """Run ``command`` beside new nodes that have the images in ``archive``; return its code."""
+    script = Path(__file__).with_name("nodes.sh")
+    variables = {
+        "KUBE_NODES": str(count),
+        "KUBE_NODE_PROGRAMS": str(PROGRAMS),
+        "KUBE_NODE_IMAGES": str(archive),
+    }
+    with subprocess.Popen(["bash", script, *command], env=os.environ | variables) as cluster:
+        former = signal.signal(signal.SIGTERM, lambda *_: cluster.terminate())
         try:
-            return node.wait()
+            return cluster.wait()
         finally:
-            node.terminate()  # the script then removes its cgroups and files
-            node.wait(60)
+            cluster.terminate()  # the script then removes its cgroups and files
+            cluster.wait(120)
             signal.signal(signal.SIGTERM, former)
 
 
 def serve(directory: Path) -> None:
-    """Leave the node that this process runs on to other shells, until a signal comes."""
+    """Leave the cluster beside this process to other shells, until a signal comes."""
     script = directory / "enter"
-    variables = shlex.join(f"{name}={os.environ[name]}" for name in VARIABLES)
-    unset = " ".join(f"--unset={it}" for it in ("http_proxy", "https_proxy", "HTTPS_PROXY"))
-    pid = shlex.quote(str(directory / "pid"))
-    script.write_text(engine.ENTER.format(pid=pid, variables=f"{unset} {variables}"))
-    script.chmod(0o700)
+    script.unlink(missing_ok=True)
+    script.symlink_to(Path(os.environ[STATE], "enter"))
     enter = shlex.quote(str(script))
     print(f"Try `{enter} kubectl get pods -A`.", flush=True)
-    print(f"End the node with `{enter} kill {os.getpid()}`.", flush=True)
+    print(f"End the cluster with `{enter} kill {os.getpid()}`.", flush=True)
     ending = {signal.SIGINT, signal.SIGTERM}
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)
     signal.sigwait(ending)
+    script.unlink()
+
+
+@dataclass(frozen=True)
+class Node:
+    """A node of the cluster beside this process."""
+
+    name: str
+
+    @property
+    def number(self) -> str:
+        return self.name.removeprefix("node")
+
+    @property
+    def address(self) -> str:
+        return f"10.200.0.1{self.number}"
+
+    def run(self, *words: str) -> str:
+        return run("node", "run", self.number, *words, seconds=60)
+
+    def power(self, state: str) -> None:
+        """Switch the node ``off`` without warning, or ``on``."""
+        run("node", state, self.number, seconds=60)
+
+    def path(self, absolute: str) -> Path:
+        """Where this process finds a file of the node."""
+        pid = Path(os.environ[STATE], self.name, "pid").read_text().strip()
+        return Path(f"/proc/{pid}/root{absolute}")
+
+    def next_addresses(self, count: int) -> list[str]:
+        """The addresses that the node's next pods will get."""
+        last = self.path("/var/lib/cni/networks/pods/last_reserved_ip.0").read_text()
+        network, _, host = last.strip().rpartition(".")
+        return [f"{network}.{2 + (int(host) - 1 + ahead) % 253}" for ahead in range(count)]
+
+
+NODES = FIRST, SECOND, THIRD = Node("node1"), Node("node2"), Node("node3")
+"""The control plane reaches Services through the first node, so no story stops that one."""

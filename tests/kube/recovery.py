@@ -8,6 +8,7 @@ import shutil
 from containers.story import expect
 
 from kube.host import LICTOR, Host, enrolled_host
+from kube.node import FIRST
 from kube.story import Story
 
 GUIDE, REFERENCE = "docs/guides/kubernetes.md", "docs/reference/helm.md"
@@ -28,7 +29,7 @@ class RecoveryStory(Story):
 
     def interrupt_the_setup(self) -> None:
         with self.steps("the set-up, killed once it has stored the secrets"):
-            self.manual(GUIDE, "helm install", "--wait=false")
+            self.helm("install", "--wait=false")
             first = self.until("the secrets", lambda: self.secret("lictor-management"))
             expect("init.tgz" in first, "the set-up has not ended")
             self.kubectl("delete", "pod", ADMIN, "--grace-period=0", "--force")
@@ -39,9 +40,9 @@ class RecoveryStory(Story):
     def lose_the_secret(self) -> None:
         hosts, token = self.hosts(), self.secret("lictor-management")["token"]
         with self.steps("uninstalled, all Secrets deleted, and installed: no new secret"):
-            self.manual(GUIDE, "helm uninstall")
+            self.helm("uninstall")
             self.kubectl("delete", "secrets", "--all")
-            self.manual(GUIDE, "helm install", "--wait=false")
+            self.helm("install", "--wait=false")
             self.until("the refusal", self.admin_log, lambda it: "is missing" in it)
             self.kubectl("rollout", "status", "statefulset/lictor-server")
             expect("lictor-management" not in self.kubectl("get", "secrets"), "no new Secret")
@@ -57,7 +58,7 @@ class RecoveryStory(Story):
             old, held = self.node_agents(), self.secret("lictor-agent")
             self.lictor("host", "withdraw", held["invitation-id"].split()[0].decode())
             self.until("an invitation", lambda: self.secret("lictor-agent") != held)
-            shutil.rmtree("/var/lib/lictor-agent/state")
+            shutil.rmtree(FIRST.path("/var/lib/lictor-agent/state"))
             self.kubectl("delete", "pod", AGENT)
             (new,) = self.until("a new agent", lambda: self.node_agents() - old)
         with self.steps("that agent removed: another one"):
@@ -88,7 +89,7 @@ class RecoveryStory(Story):
 
     def start_anew(self, host: Host) -> None:
         with self.steps("the namespace deleted"):
-            self.manual(GUIDE, "helm uninstall")
+            self.helm("uninstall")
             self.kubectl("delete", "namespace", "lictor")
         self.install()  # the node still has the data of the old cluster's agent
         with self.steps("the snapshot restored in the new cluster, and its host back"):

@@ -1,4 +1,4 @@
-"""What all stories on a node use: kubectl, Helm, the management token, and the manual."""
+"""What all stories use: kubectl, Helm, the management token, and the manual."""
 
 from __future__ import annotations
 
@@ -18,14 +18,20 @@ from support.processes import REPOSITORY
 from kube.images import LICTOR
 
 CHART = REPOSITORY / "deploy/helm/lictor"
-SECONDS = 240.0
+GUIDE = "docs/guides/kubernetes.md"
+SECONDS = 300.0
+LOG_LINES = 8
 
 
 class Story:
-    """A story on a node that has no release yet. ``folder`` is for its files."""
+    """A story on a cluster that has no release yet. ``folder`` is for its files."""
 
     IMAGES: tuple[str, ...] = ()
     """The stand-ins that it needs beside Lictor, such as ``nginx``; see :mod:`kube.images`."""
+
+    NODES = 1
+    STEPS: tuple[Callable[[Any], None], ...] = ()
+    """The functions that :meth:`play` calls with the story. ``--steps`` chooses among them."""
 
     def __init__(self, folder: Path, steps: Steps) -> None:
         self.folder = folder
@@ -33,21 +39,30 @@ class Story:
         (folder / "deploy").symlink_to(REPOSITORY / "deploy")  # for the manual's commands
 
     def play(self) -> None:
-        raise NotImplementedError
+        for step in self.STEPS:
+            step(self)
 
     def install(self, *flags: str) -> None:
         """Install the chart as the guide does, and return once it is ready."""
         with self.steps("helm install --wait"):
-            self.manual("docs/guides/kubernetes.md", "helm install", *flags)
+            self.helm("install", "--wait", *flags)
 
     def upgrade(self, *flags: str) -> None:
-        self.manual("docs/guides/kubernetes.md", "helm upgrade", *flags)
+        self.helm("upgrade", "--wait", *flags)
 
-    def manual(self, page: str, containing: str, *flags: str, then: str = "") -> str:
-        """Run the one block of ``page`` with that text in ``folder``, and ``then`` in its shell."""
-        blocks = re.findall(r"```sh\n(.*?)\n```", (REPOSITORY / page).read_text(), re.DOTALL)
-        (block,) = (each for each in blocks if containing in each)
-        script = f'{block.replace("IMAGE", LICTOR)} "$@"\n{then}'
+    def helm(self, verb: str, *flags: str) -> str:
+        """Run the guide's first command ``helm VERB``, with more flags."""
+        lines = "\n".join(_blocks(GUIDE)).replace("\\\n", "").splitlines()
+        command = next(line for line in lines if line.startswith(f"helm {verb} "))
+        return self._shell(command.partition(" #")[0], flags)
+
+    def manual(self, page: str, containing: str, *flags: str) -> str:
+        """Run the one block of ``page`` with that text in ``folder``."""
+        (block,) = (each for each in _blocks(page) if containing in each)
+        return self._shell(block, flags)
+
+    def _shell(self, commands: str, flags: tuple[str, ...]) -> str:
+        script = f'{commands.replace("IMAGE", LICTOR)} "$@"'
         shell = "bash", "-eo", "pipefail", "-c", script, "bash"
         return run(*shell, *flags, cwd=self.folder, seconds=SECONDS)
 
@@ -74,13 +89,25 @@ class Story:
         listed = json.loads(self.lictor("host", "list", "-format=json"))
         return {each["Name"]: each["Status"] for each in listed}
 
-    def until_ready(self, count: int = 5) -> None:
-        """Wait until the release has ``count`` pods, all of them ready."""
+    def doctor(self) -> str:
+        """The doctor's report on one line, whatever its exit code."""
+        report = self.kubectl("exec", "deploy/lictor-admin", "--", "sh", "-c", "lictor doctor || :")
+        return " ".join(report.split())
 
-        def states() -> dict[str, bool]:
-            return {it["metadata"]["name"]: is_ready(it) for it in self.get("pods")["items"]}
+    def until_ready(self) -> None:
+        """Wait until the release has as many pods as its workloads ask for, all of them ready."""
 
-        self.until("ready pods", states, lambda it: len(it) == count and all(it.values()))
+        def unready() -> list[str]:
+            workloads = self.get("deployments,statefulsets,daemonsets")["items"]
+            wanted = sum(
+                it["spec"].get("replicas", it["status"].get("desiredNumberScheduled", 0))
+                for it in workloads
+            )
+            pods = self.get("pods", "--selector=!job-name")["items"]
+            names = [it["metadata"]["name"] for it in pods if not is_ready(it)]
+            return names if len(pods) == wanted else [*names, f"{len(pods)} pods of {wanted}"]
+
+        self.until("ready pods", unready, lambda it: not it)
 
     def until(
         self,
@@ -104,13 +131,31 @@ class Story:
         return last
 
     def print_logs(self) -> None:
+        """Print short tails: of pods that are not ready, of the proxies, and of the hosts."""
         with suppress(CommandFailed):
-            print(self.kubectl("get", "pods", "-A", "-o", "wide"))
-            for pod in self.kubectl("get", "pods", "-o", "name").split():
+            columns = self.kubectl("get", "pods", "-A", "-o", "wide").splitlines()
+            print(*(line[: columns[0].index("NOMINATED")] for line in columns), sep="\n")
+            pods = self.get("pods", "-A")["items"]
+            unready = [
+                it for it in pods if not is_ready(it) and it["status"]["phase"] != "Succeeded"
+            ]
+            proxies = [it for it in pods if it["metadata"]["name"].startswith("lictor-proxy-")]
+            for pod in unready[:4] + [it for it in proxies if it not in unready[:4]]:
+                name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
+                flags = "--all-containers", "--prefix", "--ignore-errors", f"--tail={LOG_LINES}"
                 with suppress(CommandFailed):
-                    print(self.kubectl("logs", pod, "--all-containers", "--prefix", "--tail=60"))
+                    _print_cut(self.kubectl("logs", name, *flags, namespace=namespace).splitlines())
         for log in self.folder.glob("*.log"):
-            print(f"--- {log.name}", *log.read_text().splitlines()[-40:], sep="\n")
+            _print_cut([f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES:]])
+
+
+def _print_cut(lines: list[str]) -> None:
+    for line in lines:
+        print(line[:260])
+
+
+def _blocks(page: str) -> list[str]:
+    return re.findall(r"```sh\n(.*?)\n```", (REPOSITORY / page).read_text(), re.DOTALL)
 
 
 def is_ready(pod: Any) -> bool:

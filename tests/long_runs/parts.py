@@ -77,7 +77,7 @@ RELEASE_CHECK = [
         "nspawn debootstrap micromamba root",
         limit=2700,
     ),
-    light("kubernetes", 990, "-m kube", NODE, limit=3600),
+    light("kubernetes", 990, "-m kube", f"{NODE} history", limit=5400),
     light("rotations", 320, "-m soak.rotations", "envoy"),
     light("kubernetes-sync", 265, "-m soak.kubernetes_sync"),
     light("upgrade", 300, "-m soak.upgrade --only upgrade", "history"),

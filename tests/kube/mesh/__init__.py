@@ -1,0 +1,34 @@
+"""Pods in the mesh on three nodes.
+
+Each later step needs only what ``deploy`` starts. After ``leave``, run ``deploy`` again.
+"""
+
+from kube.mesh import access, comparison, faults, identity, lifecycle, routing, shop
+from kube.story import Story
+
+
+class MeshStory(Story):
+    IMAGES = ("stock",)
+    NODES = 3
+    STEPS = (
+        Story.install,
+        shop.deploy,
+        comparison.compare,
+        access.deny,
+        access.allow,
+        access.network_policy,
+        access.call_host,
+        routing.canary,
+        routing.rollout,
+        routing.misdial,
+        identity.log_in,
+        identity.end_tokens,
+        identity.other_namespace,
+        faults.break_node,
+        faults.stop_webhook,
+        lifecycle.replace,
+        lifecycle.upgrade,
+        lifecycle.rename,
+        lifecycle.leave,
+        lifecycle.uninstall,
+    )
