@@ -111,7 +111,7 @@ ALLOWED_CALLS = {
     "connect/units/pod_processes.py": SOCKETS | FILES,
     "connect/units/relay_link.py": SOCKETS,
     "connect/units/succession.py": SOCKETS,
-    "src/lictor/run/pod/__main__.py": SOCKETS,
+    "src/lictor/run/pod/__main__.py": SOCKETS | {"time.sleep"},  # it has no event loop
     "src/lictor/run/pod/relay.py": SOCKETS,
     # a Unix socket that knows its caller, also for commands, which have no event loop
     "src/lictor/client/http/host_tokens.py": {"socket.socket"},

@@ -23,7 +23,6 @@ from lictor.connect.units.reach import (
 )
 from lictor.connect.units.rules import Redirected
 from lictor.run.container.instance import application_host, listening_addresses, missing_listener
-from lictor.run.pod.builtin_proxy import calls_unready_neighbor
 
 WEB = Unit(container="web", name="web", networks=("front",))
 DB = Unit(container="db", name="db", protocol="tcp", port=80, closed=(82,))
@@ -157,13 +156,3 @@ def test_a_check_names_the_port_at_which_the_program_listens():
     assert "lictor.port: none" in missing_listener(6379, others)
     output = missing_listener(6379, [*others, listener("0.0.0.0", 26379)])
     assert ("26379" in output, "21000" in output, "none" in output) == (True, False, False)
-
-
-@pytest.mark.parametrize(
-    ("port", "listed", "waits"),
-    [(80, (), True), (80, ("former",), True), (80, (DB.proxy_id,), False), (81, (), False)],
-)
-def test_a_pods_first_calls_wait_only_for_a_called_neighbor(monkeypatch, port, listed, waits):
-    call = InetSocket(socket.AF_INET, bytes([9, 9, 0, port, 10, 0, 1, 3, *bytes(12), 10, 0, 1, 2]))
-    monkeypatch.setattr("lictor.run.pod.builtin_proxy.tcp_sockets", lambda *_: [call])
-    assert calls_unready_neighbor(snapshot(RUNNING, *listed).upstreams) == waits

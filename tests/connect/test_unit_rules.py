@@ -8,6 +8,11 @@ from lictor.connect.units.network import DOCKER_NAME_SERVER, name_server_in
 from lictor.connect.units.rules import LASTING, Redirected, UnitRules, lasting_table, redirection
 
 
+def redirecting(redirected, pod=None):
+    unit = Unit(container="a", name="db", pod=pod)
+    return redirection(LASTING, UnitRules(unit=unit, redirected=redirected))
+
+
 @pytest.mark.parametrize("pod", [None, PodSettings()])
 def test_the_rules_need_no_fib(pod):
     unit = Unit(container="a", name="db", port=80, interfaces=("10.0.0.2/24",), pod=pod)
@@ -19,13 +24,16 @@ def test_the_rules_need_no_fib(pod):
 @pytest.mark.parametrize("text", ["10.0.0.1 }; flush ruleset", "fe80::1%a }; flush ruleset", "db"])
 def test_the_proxy_cannot_put_a_command_into_the_rules(text):
     with pytest.raises(ValueError, match=r"network|zone"):
-        redirection(LASTING, Redirected((text,)))
+        redirecting(Redirected((text,)))
     with pytest.raises(ValueError, match=r"address|zone"):
-        redirection(LASTING, Redirected(places=((text, 80),)))
+        redirecting(Redirected(places=((text, 80),)))
+    for of_pod in (Redirected(held=(text,)), Redirected(name_servers=(text,))):
+        with pytest.raises(ValueError, match=r"network|zone"):
+            redirecting(of_pod, PodSettings())
 
 
 def test_overlapping_destinations_become_one_interval():
-    commands = redirection(LASTING, Redirected(("240.0.0.0/4", "240.0.0.7"), (443, 0, 1 << 16)))
+    commands = redirecting(Redirected(("240.0.0.0/4", "240.0.0.7"), (443, 0, 1 << 16)))
     assert [line.partition("{")[2] for line in commands.splitlines() if "{" in line] == [
         " 240.0.0.0/4 }",
         " 443 }",
