@@ -42,6 +42,8 @@ class ProxyFrontend(Struct, frozen=True):
     is_declared: bool
     services: dict[str, str] = field(default_factory=dict)
     """The service of each backend that belongs to another one, by proxy ID."""
+    is_sticky: bool = False
+    """Whether all calls go to the first of the backends that is not on a failed node."""
 
 
 class Neighbors(Struct, frozen=True):
@@ -192,6 +194,8 @@ def _part_behind(
         )
         for proxy_id, host, port in frontend.backends
     )
+    if frontend.is_sticky and endpoints:
+        endpoints = (min(endpoints, key=lambda endpoint: endpoint.priority),)
     if not frontend.is_declared:
         return _as_tcp(part, endpoints, "" if frontend.services else identity_of(whole.name))
     names = _abandoned_versions(whole) if is_routed(whole) else whole.clusters

@@ -235,10 +235,14 @@ class Parent:
         except BaseException:
             os.close(exit_)
             raise
-        self._networks[process], self._exits[process] = network, exit_
+        self._exits[process] = exit_
         self._watch(exit_, partial(self._on_exit, process))
-        self._watch(network.changes, partial(self._guarded, process, network.repair))
+        self._keep(process, network)
         return network
+
+    def _keep(self, process: Process, network: UnitNetwork) -> None:
+        self._networks[process] = network
+        self._watch(network.changes, partial(self._guarded, process, network.repair))
 
     def _guarded(self, process: Process, action: Callable[[], None]) -> None:
         """Run ``action`` for one unit, whose failure must not keep the others open."""
@@ -265,13 +269,10 @@ class Parent:
     def _leave(self, process: Process) -> None:
         network = self._networks.pop(process)
         self._selector.unregister(network.changes)
-        self._forget_exit(process)
-        network.close()
-
-    def _forget_exit(self, process: Process) -> None:
         if (exit_ := self._exits.pop(process, None)) is not None:
             self._selector.unregister(exit_)
             os.close(exit_)
+        network.close()
 
     # -- the hold ----------------------------------------------------------------------------------
 

@@ -81,9 +81,10 @@ class PodParent(Parent):
 
     @override
     def _enter(self, placed: PlacedUnit) -> UnitNetwork:
-        network = super()._enter(placed)
-        self._forget_exit(placed.process)  # the sandbox can outlast it
+        """No exit is watched, because a sandbox can outlast each of its processes."""
+        network = UnitNetwork(replace(placed, process=self._sandboxes.present(placed.process)))
         network.inherited = self._inherited.pop(network.namespace.identity, {})
+        self._keep(placed.process, network)
         return network
 
     @override

@@ -16,7 +16,8 @@ from .namespace import Namespace, WrongNetwork, entered, identity
 
 _UID: Final = "[0-9a-f]{8}(?:[-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}"
 _POD_GROUP: Final = re.compile(
-    rf"(?:\.\./){{1,3}}(?:[^/]*(?:burstable|besteffort)[^/]*/)?[^/]*pod({_UID})[^/]*(?:/|$)"
+    r"(?:\.\./)+(?:(?:[\w-]*-)?(?:burstable|besteffort)(?:\.slice)?/)?"
+    rf"(?:[\w-]*-)?pod({_UID})(?:\.slice)?(?:/|\Z)"
 )
 """From the control group of one pod's container to that of another pod. Source: the kubelet."""
 _ANYWHERE: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
@@ -29,7 +30,8 @@ def pod_of(cgroups: str, own_cgroups: str) -> str:
     Both arguments are texts of ``/proc/PID/cgroup``. Only the kubelet can make a group beside
     this pod's, whereas a user of the node can give any name to a group of their own.
     """
-    for line, own_line in zip(cgroups.splitlines(), own_cgroups.splitlines(), strict=False):
+    lines = (text.rstrip("\n").split("\n") for text in (cgroups, own_cgroups))  # a name can have \r
+    for line, own_line in zip(*lines, strict=False):
         path, own_path = line.split(":", 2)[2], own_line.split(":", 2)[2]
         # within a namespace of control groups, the path is relative already
         relative = path[1:] if own_path == "/" else posixpath.relpath(path, own_path)
@@ -43,7 +45,7 @@ def processes_of(containers: Collection[str]) -> Iterator[Process]:
     own_cgroups, found = Path("/proc/self/cgroup").read_text(), []
     for pid in filter(str.isdecimal, os.listdir("/proc")):  # noqa: PTH208 - thousands of names
         with suppress(OSError):  # it has just ended
-            cgroups = Path(f"/proc/{pid}/cgroup").read_text(errors="replace")
+            cgroups = Path(f"/proc/{pid}/cgroup").read_bytes().decode(errors="replace")
             uid = pod_of(cgroups, own_cgroups) if "pod" in cgroups else ""
             if (container := re.sub("[-_]", "", uid)) in containers:
                 status = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()

@@ -86,12 +86,12 @@ def _for_proxy(frontend: Frontend, own_proxy_id: str) -> ProxyFrontend:
     def lot(backend: Backend) -> bytes:
         return sha256(f"{own_proxy_id} {backend.proxy_id}".encode()).digest()
 
-    if frontend.is_sticky and backends:
-        backends = [max(backends, key=lot)]
+    if frontend.is_sticky:
+        backends.sort(key=lot, reverse=True)
     addresses = tuple(Address(host=host, port=frontend.port) for host in frontend.hosts)
     services = {backend.proxy_id: service for service, backend in frontend.others}
     is_declared = frontend.is_declared and not services  # routes belong to one service
-    return ProxyFrontend(addresses, tuple(backends), is_declared, services)
+    return ProxyFrontend(addresses, tuple(backends), is_declared, services, frontend.is_sticky)
 
 
 def local_peers(neighbors: Neighbors, peers: Mapping[str, Peer]) -> dict[str, LocalPeer]:

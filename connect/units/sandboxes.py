@@ -68,6 +68,10 @@ class Sandboxes:
             if sandbox.addresses
         ]
 
+    def present(self, first: Process) -> Process:
+        """A running process in the network that :meth:`placed` has named by ``first``."""
+        return self._found[first.container].present
+
     def _search(self) -> None:
         missing, self.errors = set(self._missing_since), {}
         for process in processes_of(missing) if missing else ():

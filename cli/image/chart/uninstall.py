@@ -14,8 +14,9 @@ MAX_NAMED: Final = 20
 STEPS: Final = """\
 Without Lictor, these pods can neither make nor take calls. Take them out of the mesh first:
 
-1. Remove the label lictor.mesh from the namespaces, and the annotation from the pod templates.
-2. Replace the pods. Begin with the services that are called, and end with their callers.
+1. Give each pod template the annotation lictor.ignore: "true", one workload at a time.
+   Begin with the services that are called, and end with their callers.
+2. Remove the label lictor.mesh from the namespaces.
 3. Run `helm uninstall` again.
 
 To keep Lictor instead, run `helm rollback` to the last revision that `helm history` shows.

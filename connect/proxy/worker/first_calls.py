@@ -32,15 +32,21 @@ class FirstCalls:
         self, state: WorkerState, faults: Faults, send: Callable[[ipc.Lookup], None]
     ) -> None:
         self._state, self._faults, self._send = state, faults, send
-        self._waiting: dict[Address, list[FirstCall]] = {}
+        self._waiting: dict[Address, dict[FirstCall, None]] = {}
 
     def hold(self, accepted: Socket, original: Address, route: Route) -> FirstCall:
         """The connection ``accepted``, which waits for the meaning of ``original``."""
         if original not in self._waiting:
             self._send(ipc.Lookup(original))
-        call = FirstCall(self._state, accepted, route)
-        self._waiting.setdefault(original, []).append(call)
+        call = FirstCall(self._state, accepted, route, partial(self._forget, original))
+        self._waiting.setdefault(original, {})[call] = None
         return call
+
+    def _forget(self, original: Address, call: FirstCall) -> None:
+        calls = self._waiting.get(original, {})
+        calls.pop(call, None)
+        if not calls:
+            self._waiting.pop(original, None)
 
     def release(self, located: ipc.Located) -> None:
         """Route the calls that have waited for ``located``."""
@@ -51,8 +57,14 @@ class FirstCalls:
 class FirstCall:
     """A connection that waits. No byte is read before it is routed."""
 
-    def __init__(self, state: WorkerState, accepted: Socket, route: Route) -> None:
-        self._state, self._accepted, self._route = state, accepted, route
+    def __init__(
+        self,
+        state: WorkerState,
+        accepted: Socket,
+        route: Route,
+        on_abort: Callable[[FirstCall], None],
+    ) -> None:
+        self._state, self._accepted, self._route, self._on_abort = state, accepted, route, on_abort
         self._timer = state.io.at(state.io.now + PATIENT_TIMEOUT, self._on_timeout)
 
     def start(self) -> None:
@@ -73,6 +85,7 @@ class FirstCall:
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""
         self._timer.cancel()
+        self._on_abort(self)
         if self in self._state.outbound:
             self._state.io.reset(self._accepted)
             self._state.forget(self)

@@ -90,7 +90,7 @@ def can_replace_predecessor(status: Status, units: Sequence[Unit], *, age: float
     """Whether Kubernetes may stop the former proxy, ``age`` seconds after this one's start."""
     if status.problems or not status.has_predecessor:
         return not status.problems
-    running = {unit.container for unit in units} & status.closed
+    running = {unit.container for unit in units if unit.address or unit.container in status.closed}
     return running <= status.serving or (age > TAKEOVER_TIME and bool(status.serving))
 
 
@@ -150,7 +150,7 @@ class PodSync:
         try:
             self._status = exchange_at(self._options.parent, desired)
         except OSError as error:
-            raise SyncError(f"the container proxy does not answer: {error}") from error
+            raise SyncError(f"the proxy does not answer: {error}") from error
         age = self._tasks.now() - self._began
         health.is_starting &= not can_replace_predecessor(self._status, plan.units, age=age)
 

@@ -29,7 +29,7 @@ def of_pods(local: Iterable[Pod], meshed_namespaces: Set[str]) -> Iterator[Probl
         elif has_init:
             yield Problem(title(pod), f"the settings in its container {INIT} are invalid")
         elif asks and not BOOLEANS.get(annotations.get("lictor.ignore", "")):
-            cause = "it did not pass through the webhook, as if it is older: replace the pod"
+            cause = "it was created without the webhook, as before the label: replace the pod"
             gap = Gap(title(pod), "this pod", cause)
             yield Problem(gap.subject, gap.reason)
 

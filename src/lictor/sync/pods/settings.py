@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.intentions import allow_label
+from lictor.connect.intentions.flows import PROTOCOLS
 from lictor.connect.records import POD_NAME
 from lictor.connect.units.labels import MAX_NUMBER
 from lictor.connect.units.model import MAX_PROBES, POD_NETWORK, Unit
@@ -24,7 +25,8 @@ from .names import INIT, NAME, SEPARATOR, SIDECAR
 
 MAX_BYTES: Final = 32 * 1024
 """Of one pod's settings, since one message to the proxy has those of all pods of a node."""
-_PROTOCOLS: Final = frozenset({"tcp", "udp", "sctp"})
+MAX_SECONDS: Final = 1 << 31
+_TRANSPORTS: Final = frozenset({"tcp", "udp", "sctp"})
 
 
 def title(resource: Pod | Service) -> str:
@@ -46,7 +48,8 @@ def unit_of(pod: Pod, owners: Mapping[str, str]) -> Unit | None:
     texts = (
         each.args[-1] for each in pod.spec.init_containers if each.name == wanted and each.args
     )
-    unit = _decode(next(texts, ""))
+    text = next(texts, "")
+    unit = _decode(text) if len(text.encode()) <= MAX_BYTES else None
     # the name could be another namespace's, and the address that of the node
     if unit is None or unit.pod is None or SEPARATOR in metadata.namespace or pod.spec.host_network:
         return None
@@ -65,21 +68,23 @@ def unit_of(pod: Pod, owners: Mapping[str, str]) -> Unit | None:
 
 @lru_cache(maxsize=4096)
 def _decode(text: str) -> Unit | None:
-    """Only the fields that an annotation can set. The others would reach the node's rules."""
+    """Without the fields that only a node sets. All that reaches the node's rules is checked."""
     try:
         given = msgspec.json.decode(text, type=Unit)
         allow_label.parse(given.allow or "")
-    except ValueError:
+    except ValueError, RecursionError:
         return None
-    if given.pod is None or len(text) > MAX_BYTES or len(given.pod.probes) > MAX_PROBES:
+    if given.pod is None or len(given.pod.probes) > MAX_PROBES:
         return None
     ports = [given.port or 1, *dict(given.public), *given.closed, *given.pod.exposed]
     ports += (probe.port for probe in given.pod.probes)
     is_valid = (
         re.fullmatch(NAME, given.name)
         and all(0 < number <= MAX_NUMBER for number in ports)
-        and all(protocol in _PROTOCOLS for _, protocol in given.public)
-        and given.check_interval >= 1
+        and all(protocol in _TRANSPORTS for _, protocol in given.public)
+        and given.protocol in {"", *PROTOCOLS}
+        and all(0 < probe.timeout <= MAX_SECONDS for probe in given.pod.probes)
+        and 1 <= given.check_interval <= MAX_SECONDS
     )
     unplaced = replace(given, for_host=(), gateways=(), interfaces=(), address="")
     return replace(unplaced, networks=(POD_NETWORK,), advertised=("", 0)) if is_valid else None
