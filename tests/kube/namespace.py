@@ -41,6 +41,7 @@ class Pod(NamedTuple):
 class Result(NamedTuple):
     """One call, as :func:`containers.probe.ask` reports it."""
 
+    caller: str
     began: float
     call: list[Any]
     answer: Any
@@ -148,14 +149,17 @@ class Namespace:
                 yield results
             finally:
                 self.execute(pod, "touch", "/tmp/stop")
-        results += map(Result._make, json.loads(output.result()))
+        results += (Result(pod, *row) for row in json.loads(output.result()))
 
 
 def expect_no_failure(story: Story, results: Sequence[Result]) -> None:
     failed = [it for it in results if not it.is_answered]
     story.steps.note(f"{len(results)} calls, {len(failed)} failed")
     start = min(it.began for it in results)
-    shown = [f"{it.call[0]}:{it.call[1]} at {it.began - start:.1f} s: {it.answer}" for it in failed]
+    shown = [
+        f"{it.caller} => {it.call[0]}:{it.call[1]} at {it.began - start:.1f} s: {it.answer}"
+        for it in failed
+    ]
     expect(not failed, f"no failed call: {shown[:10]}")
 
 

@@ -120,7 +120,11 @@ def _additions(namespace: str) -> list[Manifest]:
         f"--initial-cluster={members}",
         env=name,
         ports=[{"containerPort": 2379}, {"containerPort": 2380}],
-        readinessProbe={"httpGet": {"path": "/health", "port": 2379}, "periodSeconds": 2},
+        readinessProbe={
+            "httpGet": {"path": "/health", "port": 2379},
+            "periodSeconds": 2,
+            "timeoutSeconds": 5,
+        },
     )
     stateful = {
         "replicas": 3,
