@@ -6,7 +6,7 @@ of two hosts have the same addresses.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct, field, json
@@ -103,7 +103,8 @@ class Neighbors(Struct, frozen=True):
         )
         yield from parts
         for frontend in self.frontends.get(upstream.name, ()) if clusters else ():
-            yield _part_behind(frontend, upstream, caller, lost)
+            routed = _only_ready(upstream, frontend, containers) if is_routed(upstream) else None
+            yield _part_behind(frontend, routed or upstream, caller, lost)
         others = [each for each in containers if each.proxy_id != caller_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
@@ -171,6 +172,18 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
     addresses = tuple(Address(host=host, port=port) for host in whole.virtual_addresses)
     part = replace(_as_part(whole, f"port-{port}"), neighbor_addresses=addresses)
     return _as_tcp(part, endpoints, identity)
+
+
+def _only_ready(whole: Upstream, frontend: ProxyFrontend, pods: Iterable[Neighbor]) -> Upstream:
+    """``whole`` without the pods that have left the Service. The catalog learns of that later."""
+    left = {pod.proxy_id for pod in pods} - {backend.proxy_id for backend in frontend.backends}
+
+    def narrowed(cluster: Cluster) -> Cluster:
+        ready = tuple(each for each in cluster.endpoints if each.service_id not in left)
+        last_resort = tuple(replace(each, is_critical=True) for each in cluster.endpoints)
+        return replace(cluster, endpoints=ready or last_resort)
+
+    return replace(whole, clusters={name: narrowed(each) for name, each in whole.clusters.items()})
 
 
 def _part_behind(

@@ -34,6 +34,9 @@ POD_PROXY_USER: Final = 60090
 SHARED_FOLDER, _, TOKEN_FILE = TOKEN_PATH.rpartition("/")
 BEARER_FILE: Final = BEARER_PATH.rpartition("/")[2]
 LOGINS_FOLDER: Final = LOGINS_PATH.rpartition("/")[2]
+ADMIN_FILE: Final = "admin"
+_OPEN_ADMIN: Final = "--config-yaml", "{admin: {address: {pipe: {mode: 438}}}}"
+"""Lets the proxy call the admin API of a pod's Envoy. The folder keeps all other users out."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NO_NEW_PRIVS: Final = 38
 SO_SNDBUFFORCE: Final = 32
@@ -96,23 +99,28 @@ class Children:
         token, drain_timeout = TOKEN_FILE, 1.0
         if self._serves_pods:
             token, drain_timeout = f"{LOGINS_FOLDER}/{process.login_file(proxy_id)}", RETIRE_TIMEOUT
-        folder = self._folder / f"envoy-{process.pid}"
-        folder.mkdir(exist_ok=True)
-        os.chown(folder, 0, user)
+        folder = self._folder / process.envoy_folder
+        self.remove_envoy_folder(process)
+        folder.mkdir()
         folder.chmod(0o770)
+        os.chown(folder, self.proxy_user if self._serves_pods else 0, user)
         arguments = (
             *("-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),
             *(f"-http-addr=unix://{agent_socket}", f"-token-file={SHARED_FOLDER}/../{token}"),
             f"-grpc-addr=unix://{grpc_socket(agent_socket)}",
-            *(f"-admin-bind=unix://{SHARED_FOLDER}/admin", f"-drain-timeout={drain_timeout:g}s"),
+            *(
+                f"-admin-bind=unix://{SHARED_FOLDER}/{ADMIN_FILE}",
+                f"-drain-timeout={drain_timeout:g}s",
+            ),
             *("--", "--concurrency", "1", "--log-level", "error"),
+            *(_OPEN_ADMIN if self._serves_pods else ()),
         )
         return _start(arguments, network, user, folder)
 
     def remove_envoy_folder(self, process: Process) -> None:
         """Remove what an Envoy that has ended leaves behind."""
         with suppress(FileNotFoundError):
-            shutil.rmtree(self._folder / f"envoy-{process.pid}")
+            shutil.rmtree(self._folder / process.envoy_folder)
 
 
 def _start(

@@ -43,6 +43,11 @@ class Process(Struct, frozen=True):
     pid: int
     cgroup: str
 
+    @property
+    def envoy_folder(self) -> str:
+        """The name of the folder of the container's Envoy."""
+        return f"envoy-{self.pid}"
+
     def login_file(self, proxy_id: str) -> str:
         """The name of the file with the token of this start of a pod."""
         return f"{self.container}-{self.pid}-{proxy_id}"

@@ -155,7 +155,7 @@ def redirected_for(
     """
     if snapshot.mesh.transparent_proxy.mesh_destinations_only:
         return Redirected()
-    hosts = {host for upstream in snapshot.upstreams for host in _hosts_of(upstream)} | {*add}
+    hosts = {host for upstream in snapshot.upstreams for host in hosts_of(upstream)} | {*add}
     addresses = {
         canonical_host(host) for host in hosts - {*omit} if is_ip(host) and "%" not in host
     }
@@ -173,7 +173,8 @@ def redirected_for(
     return Redirected(networks, tuple(sorted(named_ports)), tuple(sorted(places)))
 
 
-def _hosts_of(upstream: Upstream) -> Iterator[str]:
+def hosts_of(upstream: Upstream) -> Iterator[str]:
+    """The hosts that mean ``upstream`` at any port, and that of its ``Destination``."""
     yield from upstream.virtual_addresses
     yield from (endpoint.host for endpoint in upstream.dialed_directly)
     yield from (host for container in upstream.containers for host in container.hosts)

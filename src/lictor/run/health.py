@@ -9,7 +9,7 @@ from functools import partial
 from http import HTTPStatus
 from math import inf
 from ssl import SSLContext
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 import structlog
 
@@ -93,11 +93,18 @@ async def _probe_grpc(runtime: Runtime, address: Address, service: str) -> Resul
     return Result(result.status, result.output)
 
 
+class _Reading(asyncio.StreamReaderProtocol):
+    @override
+    def eof_received(self) -> None:
+        """Close too. To stay half open, as the base class does, draws a warning with TLS."""
+        super().eof_received()
+
+
 async def _exchange(
     network: Network, address: Address, check: str, given: Mapping[str, str], tls: SSLContext | None
 ) -> tuple[int | None, bytes]:
     reader = asyncio.StreamReader()
-    new = partial(asyncio.StreamReaderProtocol, reader)
+    new = partial(_Reading, reader)
     if address.path:
         writer, _ = await asyncio.get_running_loop().create_unix_connection(new, address.path)
     else:

@@ -2,28 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
 from typing import Final, override
 
 from msgspec.structs import replace
 
+from lictor.client.errors import AgentError
 from lictor.connect.proxycfg.neighbors import Neighbors
-from lictor.connect.proxycfg.snapshot import Address, Snapshot
+from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT, Address, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.node_proxy_workers import WorkerPool
 from lictor.connect.units.directory import Directory
-from lictor.connect.units.reach import Peer, local_peers
+from lictor.connect.units.reach import Peer, hosts_of, local_peers
 from lictor.connect.units.rules import Redirected
-from lictor.run.container.data_planes import (
-    ENVOY_UPDATE_TIME,
-    BuiltinPlane,
-    EnvoyPlane,
-    Surroundings,
-)
+from lictor.run.container.data_planes import BuiltinPlane, EnvoyPlane, Surroundings
+
+from .envoy_admin import EnvoyAdmin
 
 LOAD_TIMEOUT: Final = 1.0
 """Seconds that a first call waits for its service's routes. Without servers, it has none."""
+CONFIRM_INTERVAL: Final = 0.1
+"""Seconds between two questions to an Envoy that is learning a new address."""
 
 
 class Loading:
@@ -119,13 +122,46 @@ class PodEnvoyPlane(EnvoyPlane):
     """Envoy cannot hold a call. So the kernel drops a call's first packet until Envoy is ready."""
 
     def __init__(
-        self, around: Surroundings, name_server: str, directory: Callable[[], Directory]
+        self,
+        around: Surroundings,
+        name_server: str,
+        directory: Callable[[], Directory],
+        admin: EnvoyAdmin,
     ) -> None:
         super().__init__(around)
-        self._name_server, self._directory = name_server, directory
+        self._name_server, self._directory, self.admin = name_server, directory, admin
         self._loading = Loading(self.feed)
+        self._unconfirmed: set[str] = set()
+        """The hosts that Envoy may not have a rule for, so that it would send plain text there."""
+        self._has_unconfirmed = asyncio.Event()
+        self._has_started = False
         self.has_successor = False
         """Whether another proxy now says in the registration what Envoy follows."""
+
+    @property
+    @override
+    def protocol(self) -> str:
+        """The listeners in the pod's network may be those of a former proxy's Envoy."""
+        return super().protocol if self._has_started else ""
+
+    @override
+    async def serve(self, stopping: asyncio.Event) -> None:
+        """Also ask Envoy what it has applied."""
+        async with asyncio.TaskGroup() as tasks:
+            confirming = tasks.create_task(self._confirm())
+            await super().serve(stopping)
+            confirming.cancel()
+
+    async def _confirm(self) -> None:
+        clock = self._around.runtime.clock
+        while await self._has_unconfirmed.wait():
+            await clock.sleep(CONFIRM_INTERVAL)
+            with suppress(AgentError):  # Envoy is starting
+                listener = await self.admin.outbound_listener()
+                self._has_started |= bool(listener)
+                routed = (host for host in self._unconfirmed if f'"{host}"'.encode() in listener)
+                self._known_at |= dict.fromkeys(routed, -inf)
+                self._around.on_change()
 
     @override
     def refresh(self, neighbors: Neighbors, peers: Mapping[str, Peer]) -> Redirected | None:
@@ -136,12 +172,24 @@ class PodEnvoyPlane(EnvoyPlane):
         ready = self._loading.follow(neighbors, now=now)
         if (snapshot := self.feed.snapshot) is None or not self.feed.loaded_version:
             return None
-        due = now + ENVOY_UPDATE_TIME
-        self._known_at = {host: self._known_at.get(host, due) for host in directory.hosts_of(ready)}
-        known = {host for host, at in self._known_at.items() if now >= at}
-        is_learning = bool(self._loading.until) or len(known) < len(self._known_at)
-        self._is_waiting = is_learning or not self.protocol
+        known = self._known_hosts(directory.hosts_of(ready), snapshot, now)
+        self._is_waiting = not (self.protocol and self.feed.is_loaded)
         redirected = redirection(directory, self._name_server, snapshot)
         if not snapshot.mesh.transparent_proxy.mesh_destinations_only:
             redirected = redirected._replace(networks=tuple(sorted(known)))
         return redirected._replace(held=tuple(sorted(directory.hosts - known)))
+
+    def _known_hosts(self, hosts: set[str], snapshot: Snapshot, now: float) -> set[str]:
+        """The ``hosts`` that Envoy has a rule for, or will get none for, as if it may not call."""
+        routed = {host for upstream in snapshot.upstreams for host in hosts_of(upstream)}
+        routed |= {at.host for each in snapshot.upstreams for at in each.neighbor_addresses}
+        self._known_at = {
+            host: self._known_at.get(host, now + PATIENT_TIMEOUT) for host in hosts & routed
+        }
+        self._unconfirmed = {host for host, at in self._known_at.items() if now < at}
+        if self._unconfirmed or not self._has_started:
+            self._has_unconfirmed.set()
+        else:
+            self._has_unconfirmed.clear()
+        unrouted = hosts - routed if self.feed.is_loaded else set()
+        return unrouted | (self._known_at.keys() - self._unconfirmed)

@@ -6,6 +6,7 @@ only finishes the open connections.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import sys
 from collections.abc import Callable, Coroutine
@@ -25,6 +26,7 @@ from lictor.run.container.data_planes import BuiltinPlane
 from lictor.run.container.service import ContainerService
 from lictor.runtime.interfaces import Runtime
 
+from .data_planes import PodEnvoyPlane
 from .login import remove_other_logins
 from .service import PodService
 
@@ -103,8 +105,11 @@ class PodProxy(NodeProxy):
         """Stop accepting, and wait for the open connections. Intentions still apply to them."""
         clock, deadline = self._clock, self._clock.now() + RETIRE_TIMEOUT
         self._refresh_all()
-        await clock.sleep(DETOUR_TIME)
         planes = [service.plane for service in self._tasks.values()]
+        envoys = (plane.admin for plane in planes if isinstance(plane, PodEnvoyPlane))
+        stops = (envoy.stop_accepting() for envoy in envoys)
+        # an Envoy that does not answer has ended already
+        await asyncio.gather(clock.sleep(DETOUR_TIME), *stops, return_exceptions=True)
         supervisors = [plane.supervisor for plane in planes if isinstance(plane, BuiltinPlane)]
         for supervisor in supervisors:
             supervisor.retire(deadline - clock.now())

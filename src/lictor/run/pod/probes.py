@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import re
 import socket
 import ssl
 from collections.abc import Callable, Sequence
@@ -30,6 +31,8 @@ from lictor.runtime.tls_context import new_context
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _NO_ADDRESS: Final = bytes(16)
 """A ``struct sockaddr`` of the family ``AF_UNSPEC``, which Python cannot express."""
+_WITH_BODY: Final = re.compile(r"(?s)(: [0-9]{3}): .*")
+"""A status with the start of its body, which may be private to the pod's namespace."""
 
 log = structlog.get_logger("probes")
 
@@ -99,7 +102,7 @@ class Probes:
             )
         finally:
             network.hang_up()
-        failure = "" if result.status == "passing" else result.output
+        failure = "" if result.status == "passing" else _WITH_BODY.sub(r"\1", result.output)
         if failure and failure != self._failures.get(path):
             log.info("a probe failed", pod=self._unit.title, output=failure)
         self._failures[path] = failure

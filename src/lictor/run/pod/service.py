@@ -32,6 +32,7 @@ from lictor.run.registration import register_again
 from lictor.runtime.backoff import Backoff
 
 from .data_planes import PodBuiltinPlane, PodEnvoyPlane
+from .envoy_admin import EnvoyAdmin
 from .login import PodLogin
 
 MIN_BACKOFF: Final = 0.1
@@ -147,7 +148,8 @@ class PodService(ContainerService):
     def _new_plane(self, around: Surroundings) -> DataPlane:
         name_server = self._opened.name_server
         if self.unit.needs_envoy:
-            return PodEnvoyPlane(around, name_server, self._directory)
+            admin = EnvoyAdmin(self._shared.runtime, self.process)
+            return PodEnvoyPlane(around, name_server, self._directory, admin)
         pool, sockets = self._shared.pool, [self._supply.channel, *self._listeners]
         return PodBuiltinPlane(around, pool, name_server, sockets, self._directory, self._note_call)
 
