@@ -87,6 +87,10 @@ class Neighbors(Struct, frozen=True):
         clusters = {name: self._near(each) for name, each in upstream.clusters.items()}
         upstream = replace(upstream, clusters=clusters)
         containers = self.containers.get(upstream.name, ()) if clusters else ()
+        frontends = self.frontends.get(upstream.name, ()) if clusters else ()
+        if (declared := [each for each in frontends if each.is_declared]) and is_routed(upstream):
+            ready = {it: None for each in declared for it in _ready(each, upstream, caller, lost)}
+            upstream = _following_kubernetes(upstream, tuple(ready), containers)
         parts = [
             _part_for(each, host, upstream, is_alone=len(containers) == 1)
             for each in containers
@@ -102,9 +106,8 @@ class Neighbors(Struct, frozen=True):
             identity=identity if containers else "",
         )
         yield from parts
-        for frontend in self.frontends.get(upstream.name, ()) if clusters else ():
-            routed = _only_ready(upstream, frontend, containers) if is_routed(upstream) else None
-            yield _part_behind(frontend, routed or upstream, caller, lost)
+        for frontend in frontends:
+            yield _part_behind(frontend, upstream, caller, lost)
         others = [each for each in containers if each.proxy_id != caller_id]
         for port in sorted({port for each in others for port in each.other_ports}):
             yield _part_at(port, others, upstream, identity)
@@ -174,47 +177,54 @@ def _part_at(port: int, containers: list[Neighbor], whole: Upstream, identity: s
     return _as_tcp(part, endpoints, identity)
 
 
-def _only_ready(whole: Upstream, frontend: ProxyFrontend, pods: Iterable[Neighbor]) -> Upstream:
-    """``whole`` without the pods that have left the Service. The catalog learns of that later."""
-    left = {pod.proxy_id for pod in pods} - {backend.proxy_id for backend in frontend.backends}
-
-    def narrowed(cluster: Cluster) -> Cluster:
-        ready = tuple(each for each in cluster.endpoints if each.service_id not in left)
-        last_resort = tuple(replace(each, is_critical=True) for each in cluster.endpoints)
-        return replace(cluster, endpoints=ready or last_resort)
-
-    return replace(whole, clusters={name: narrowed(each) for name, each in whole.clusters.items()})
+def _ready(
+    frontend: ProxyFrontend, whole: Upstream, caller: ServiceIdentity, lost: Container[str]
+) -> Iterator[Endpoint]:
+    for proxy_id, host, port in frontend.backends:
+        service = frontend.services.get(proxy_id, whole.name)
+        identity = ServiceIdentity(caller.trust_domain, caller.datacenter, service).uri
+        priority = int(proxy_id in lost)
+        yield Endpoint(
+            host=host, port=port, identity=identity, service_id=proxy_id, priority=priority
+        )
 
 
 def _part_behind(
     frontend: ProxyFrontend, whole: Upstream, caller: ServiceIdentity, lost: Container[str]
 ) -> Upstream:
     """The calls to a Service's port. Routes apply only if it leads to the declared port."""
-
-    def identity_of(service: str) -> str:
-        return ServiceIdentity(caller.trust_domain, caller.datacenter, service).uri
-
     part = replace(
         _as_part(whole, str(frontend.addresses[0])), neighbor_addresses=frontend.addresses
     )
-    endpoints = tuple(
-        Endpoint(
-            host=host,
-            port=port,
-            identity=identity_of(frontend.services.get(proxy_id, whole.name)),
-            service_id=proxy_id,
-            priority=int(proxy_id in lost),
-        )
-        for proxy_id, host, port in frontend.backends
-    )
+    endpoints = tuple(_ready(frontend, whole, caller, lost))
     if frontend.is_sticky and endpoints:
         endpoints = (min(endpoints, key=lambda endpoint: endpoint.priority),)
     if not frontend.is_declared:
-        return _as_tcp(part, endpoints, "" if frontend.services else identity_of(whole.name))
-    names = _abandoned_versions(whole) if is_routed(whole) else whole.clusters
-    clusters = {name: replace(whole.clusters[name], endpoints=endpoints) for name in names}
-    part = replace(part, clusters=whole.clusters | clusters)
-    return part if is_routed(whole) else replace(part, ejection=Ejection(max_failures=0))
+        identity = ServiceIdentity(caller.trust_domain, caller.datacenter, whole.name).uri
+        return _as_tcp(part, endpoints, "" if frontend.services else identity)
+    if is_routed(whole):
+        return part
+    clusters = {
+        name: replace(cluster, endpoints=endpoints) for name, cluster in whole.clusters.items()
+    }
+    return replace(part, clusters=clusters, ejection=Ejection(max_failures=0))
+
+
+def _following_kubernetes(
+    whole: Upstream, ready: tuple[Endpoint, ...], pods: Iterable[Neighbor]
+) -> Upstream:
+    """The routed ``whole``, without the ``pods`` that are not ``ready``: the catalog lags."""
+    unready = {pod.proxy_id for pod in pods} - {endpoint.service_id for endpoint in ready}
+
+    def narrowed(cluster: Cluster) -> Cluster:
+        usable = tuple(each for each in cluster.endpoints if each.service_id not in unready)
+        last_resort = tuple(replace(each, is_critical=True) for each in cluster.endpoints)
+        return replace(cluster, endpoints=usable or last_resort)
+
+    clusters = {name: narrowed(cluster) for name, cluster in whole.clusters.items()}
+    for name in tuple(_abandoned_versions(replace(whole, clusters=clusters))) if ready else ():
+        clusters[name] = replace(clusters[name], endpoints=ready)
+    return replace(whole, clusters=clusters)
 
 
 def _abandoned_versions(whole: Upstream) -> Iterator[str]:

@@ -58,8 +58,8 @@ def versions_without_pods(facts: Facts) -> Iterator[Finding]:
             yield warning(
                 f"service-resolver/{target.service}",
                 f"{catalog.describe(target, facts.datacenter)} has no ready pod, so calls to its "
-                f"Kubernetes Service go to the ready pods of {first_names(ready)}; calls to its "
-                ".consul name, from hosts and through gateways fail",
+                f"Kubernetes Service go to the ready pods of {first_names(ready)}; calls "
+                "from hosts and through gateways fail",
                 f"End that with `{_release_command(entries, branch, ready)}`.",
             )
 

@@ -103,6 +103,14 @@ def test_a_chosen_version_without_a_ready_pod_leaves_the_choice_to_the_service(
     assert first_choice(agent) == dict.fromkeys(expected, API)
 
 
+def test_a_version_is_left_before_the_catalog_knows_that_its_last_pod_is_stopping():
+    """Envoy has one set of clusters for all addresses of a routed service."""
+    choose_version(agent := agent_of_pod(), listed(2))
+    upstreams = snapshot_after(agent, [SERVICE.host], PODS, [1]).upstreams
+    routed = [each for each in upstreams if each.chain]
+    assert [[endpoint.host for endpoint in each.endpoints] for each in routed] == [["10.0.0.1"]] * 2
+
+
 def test_a_failover_comes_before_the_pods_of_other_versions():
     choose_version(agent := agent_of_pod(), failover=["db"])
     assert set(first_choice(agent).values()) == {"db"}

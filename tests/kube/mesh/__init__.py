@@ -1,6 +1,6 @@
 """Pods in the mesh on three nodes.
 
-Each later step needs only what ``deploy`` starts. After ``leave``, run ``deploy`` again.
+Each later step needs only what ``deploy`` starts.
 """
 
 from kube.mesh import access, comparison, faults, identity, lifecycle, routing, shop

@@ -42,8 +42,11 @@ def _break_proxy(story: Story) -> None:
         _signal(story, "SIGKILL", "proxy")
         _until_recovered(story)
     # The kubelet waits ten seconds before it starts the proxy for the second time.
-    with story.steps("all containers of the proxy's pod killed"):
-        _signal(story, "SIGKILL", "proxy", "sync", "probes")
+    with story.steps("the proxy and its sync killed"):
+        _signal(story, "SIGKILL", "proxy", "sync")
+        _until_recovered(story)
+    with story.steps("the relay of probes killed"):
+        _signal(story, "SIGKILL", "probes")
         _until_recovered(story)
     expect(pods.pod("api", SECOND).restarts == restarts, "no restart of an application")
 

@@ -81,6 +81,9 @@ def leave(story: Story) -> None:
         pods.apply(leaving)
         pods.wait(until_gone=True)
     expect(not any(it.init_containers for it in pods.pods("api")), "pods outside the mesh")
+    with _without_failure(story, "the Deployment joins the mesh again, after its callers"):
+        pods.apply(shop.api())
+        pods.wait(until_gone=True)
 
 
 def uninstall(story: Story) -> None:

@@ -18,6 +18,7 @@ from lictor.connect.proxycfg.agent_api import (
 )
 from lictor.connect.proxycfg.shared_agent import SharedAgent
 from lictor.connect.sidecar.proxy import log_agent_status
+from lictor.error_codes import ErrorCode
 
 CLIENT_LOG: Final = logging.getLogger("lictor.client")
 
@@ -57,6 +58,8 @@ class ContainerFailures:
             if what in self._logged:
                 self._logged.remove(what)
                 log_agent_status(what, None)
+        elif failure.code is ErrorCode.ACL_NOT_FOUND:
+            return  # the watcher logs a rejected token once
         elif not (has_ended or isinstance(failure, AgentUnreachable)):
             self._logged.add(what)
             log_agent_status(what, failure)

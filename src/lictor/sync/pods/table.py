@@ -105,6 +105,8 @@ class Plan:
         """The settings of this node's pods, by proxy ID."""
         self._instances: dict[str, list[Pod]] = defaultdict(list)
         """The pods that are in the catalog, by service."""
+        self._ready: set[str] = set()
+        """The proxy IDs of the pods that are ready."""
         self.problems: list[Problem] = []
         self.units: list[Unit] = []
         """The pods that the node's proxy serves."""
@@ -125,6 +127,7 @@ class Plan:
             routed_port = unit.port if is_direct else SIDECAR_PORT
             members[unit.container] = replace(found, port=0, routed_port=routed_port)
             self._instances[unit.name] += [pod] if unit.port else []
+            self._ready |= set() if _failure(pod) else {found.proxy_id}
             if pod.spec.node_name == node:
                 names[unit.container], failures[unit.container] = unit.name, _failure(pod)
                 self._local[found.proxy_id] = unit
@@ -180,6 +183,12 @@ class Plan:
         self._report_closed(service, port.protocol.lower(), meshed)
         meshed = [backend for backend in meshed if backend.is_declared or not backend.is_public]
         ready = [backend for backend in meshed if _is_ready(backend.endpoint)]
+        # a pod is ready before its endpoint, and so before kube-proxy can send it plain calls
+        ready = ready or [
+            backend
+            for backend in meshed
+            if backend.pod.proxy_id in self._ready and not backend.endpoint.conditions.terminating
+        ]
         hosts = tuple(host for host in spec.cluster_ips if host != "None")
         if not (meshed and hosts and port.port and port.protocol == "TCP"):
             return []
