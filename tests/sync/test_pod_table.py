@@ -2,12 +2,14 @@
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from support.pods import plan, pod
 
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.units.control import Status
 from lictor.connect.units.model import Unit
 from lictor.connect.units.reach import neighbors_of
+from lictor.sync.objects import PodCondition
 from lictor.sync.pods.main import TAKEOVER_TIME, can_replace_predecessor
 from lictor.sync.pods.names import SIDECAR
 from lictor.sync.pods.table import LINGER, LingeringFrontends
@@ -171,3 +173,9 @@ def test_a_proxy_replaces_its_predecessor_once_it_serves_the_running_pods(
 def test_a_proxy_that_cannot_enter_a_running_pod_does_not_replace_its_predecessor():
     status = Status(has_predecessor=True, errors={"1": "cannot read its process"})
     assert not can_replace_predecessor(status, plan([pod(1)]).units, age=0)
+
+
+def test_a_services_first_pod_in_the_mesh_gets_calls_before_its_endpoint_is_ready():
+    first = pod(1)
+    status = replace(first.status, conditions=(PodCondition(type="Ready", status="True"),))
+    assert dialed(plan([replace(first, status=status)], [7], [1])) == {"1:80"}
