@@ -29,6 +29,7 @@ from .snapshot import (
 
 NEIGHBORS: Final = "lictor_neighbors_json"
 IS_POD: Final = "lictor_pod"
+SHARES_PORTS: Final = "lictor_shares_ports"
 OWN_ADDRESSES: Final = "lictor_container_addresses"
 """The keys in the ``Config`` of a container's or a pod's proxy registration. The built-in proxy
 gets its neighbors directly, which spares the catalog those writes."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from lictor.connect.proxycfg.neighbors import SHARES_PORTS
 from lictor.connect.proxycfg.settings import text
 from lictor.connect.proxycfg.snapshot import (
     OUTBOUND_PORT,
@@ -98,6 +99,7 @@ def context_of(
         connection_epoch=snapshot.connection_epoch,
         mesh=snapshot.mesh,
         max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
+        shares_ports=SHARES_PORTS in snapshot.config,
     )
     try:
         access_logs.operator_logs(snapshot.access_logs)

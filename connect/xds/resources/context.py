@@ -26,6 +26,8 @@ class Context:
     """From ``envoy_listener_tracing_json`` or ``Tracing``."""
     has_sampler: bool = False
     """Whether ``tracing`` is from ``Tracing``, and so has an OpenTelemetry sampler."""
+    shares_ports: bool = False
+    """Whether the Envoy's successor must listen beside it, as when a node's proxy is replaced."""
 
     @property
     def connection_domains(self) -> list[str]:

@@ -87,6 +87,7 @@ def listener(
         "name": f"{name}:{bind}",
         "address": address(bind),
         "additional_addresses": [{"address": socket_address(ipv6, bind.port)}] if ipv6 else None,
+        "enable_reuse_port": context.shares_ports or None,
         "traffic_direction": "INBOUND" if inbound else "OUTBOUND",
         "filter_chains": [with_epoch(context, _with_handshake_timeout(it)) for it in filter_chains],
         "listener_filters_timeout": HANDSHAKE_TIMEOUT,

@@ -25,6 +25,7 @@ from lictor.connect.proxycfg.neighbors import (
     IS_POD,
     NEIGHBORS,
     OWN_ADDRESSES,
+    SHARES_PORTS,
     Neighbors,
 )
 from lictor.connect.proxycfg.snapshot import TRANSPARENT, Address
@@ -100,7 +101,7 @@ class ContainerInstance:
                 INBOUND_PORT: 0 if unit.is_job else OTHER_PORTS,
                 OWN_ADDRESSES: " ".join(unit.addresses),
                 **({} if unit.allow is None else {allow_label.CONFIG_KEY: unit.allow}),
-                **({IS_POD: True} if unit.pod else {}),
+                **({IS_POD: True, SHARES_PORTS: True} if unit.pod else {}),
             },
         }
         service: dict[str, Any] = {

@@ -15,7 +15,14 @@ from typing import Final, override
 from lictor.run.container.node import NodeProxy, log, main
 
 # isort: split
-from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
+from lictor.connect.proxycfg.agent_api import (
+    NOT_FOUND,
+    AgentFailure,
+    AgentRefusal,
+    Question,
+    Reply,
+    watch,
+)
 from lictor.connect.records import MeshAddresses
 from lictor.connect.units import link
 from lictor.connect.units.directory import Directory
@@ -47,6 +54,8 @@ class PodProxy(NodeProxy):
         self._local: set[str] = set()
         """The proxy IDs of the pods that take calls in one hop."""
         self._failure = ""
+        self._has_agent = asyncio.Event()
+        """Set once the agent has shown that it is of this release, by knowing the addresses."""
 
     @override
     def _loops(self) -> list[Callable[[], Coroutine[object, None, None]]]:
@@ -54,7 +63,7 @@ class PodProxy(NodeProxy):
 
     @override
     def _new_service(self, opened: link.Opened, sockets: list[socket.socket]) -> ContainerService:
-        return PodService(self._shared, opened, sockets, lambda: self._directory)
+        return PodService(self._shared, opened, sockets, lambda: self._directory, self._has_agent)
 
     @override
     def _follow(self, node: link.Node) -> None:
@@ -86,9 +95,12 @@ class PodProxy(NodeProxy):
         def on_reply(reply: Reply) -> None:
             self._others, self._failure = reply.decode(tuple[MeshAddresses, ...]), ""
             self._directory = Directory(self._directory.table, self._others)
+            self._has_agent.set()
             self._refresh_all()
 
         def on_failure(failure: AgentFailure) -> None:
+            if isinstance(failure, AgentRefusal) and failure.status != NOT_FOUND:
+                self._has_agent.set()
             if str(failure) != self._failure:
                 log.warning("the catalog's addresses are not current", error=str(failure))
             self._failure = str(failure)

@@ -38,6 +38,7 @@ from .login import PodLogin
 MIN_BACKOFF: Final = 0.1
 MAX_BACKOFF: Final = 5.0
 """Seconds between two logins."""
+AGENT_WAIT: Final = 1.0
 SAMPLE_INTERVAL: Final = 60.0
 """Seconds between two looks at the pod's connections. A closed one stays listed for as long."""
 ENVOY_INTERVAL: Final = 0.1
@@ -51,7 +52,11 @@ class WrongIdentity(Exception):
 
 
 class PodService(ContainerService):
-    """Serves one sandbox of a pod. ``directory`` gives the present addresses of the mesh."""
+    """Serves one sandbox of a pod. ``directory`` gives the present addresses of the mesh.
+
+    It waits for ``has_agent``, since an agent of 0.6.0 would give its Envoy ports that no
+    successor can share.
+    """
 
     MAY_FORWARD = True
 
@@ -61,10 +66,11 @@ class PodService(ContainerService):
         opened: link.Opened,
         sockets: Sequence[socket.socket],
         directory: Callable[[], Directory],
+        has_agent: asyncio.Event,
     ) -> None:
         super().__init__(shared, opened, sockets)
         self._clock, self._directory, self._called = shared.runtime.clock, directory, Called()
-        self._backoff = Backoff(MIN_BACKOFF, MAX_BACKOFF)
+        self._has_agent, self._backoff = has_agent, Backoff(MIN_BACKOFF, MAX_BACKOFF)
         self.has_successor = False
 
     @override
@@ -103,6 +109,9 @@ class PodService(ContainerService):
     async def _log_in(self, login: PodLogin) -> bool:
         """Return False if the pod has ended first."""
         while not self.stopping.is_set():
+            if not await self._clock.wait(self._has_agent, until=self._clock.now() + AGENT_WAIT):
+                self._set_obstacle("the node's agent is down, or is of an earlier release")
+                continue
             try:
                 await login.open()
             except ClientError as error:
