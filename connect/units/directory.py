@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from functools import cached_property, lru_cache
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.proxy.policy.transparent import VIRTUAL_NETWORK
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.records import MeshAddresses
 
@@ -23,8 +24,6 @@ from .reach import neighbors_of
 
 IDLE_TIME: Final = 600.0
 """Seconds without a call, after which a pod stops following a service."""
-FIRST_VIRTUAL_NETWORK: Final = "240.0.0.0/16"
-"""Where Lictor begins to give out virtual addresses."""
 
 
 class Directory:
@@ -58,7 +57,7 @@ class Directory:
     @cached_property
     def networks(self) -> tuple[str, ...]:
         """Wide networks that have all :attr:`hosts`, and so seldom change."""
-        return tuple(sorted({FIRST_VIRTUAL_NETWORK, *map(_network_around, self.hosts)}))
+        return tuple(sorted({str(VIRTUAL_NETWORK), *map(_network_around, self.hosts)}))
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -91,6 +90,8 @@ def _network_around(host: str) -> str:
     """Empty if ``host`` is no IP address that a rule can have."""
     if not is_ip(host) or "%" in host:
         return ""
+    if ip_address(host) in VIRTUAL_NETWORK:  # Lictor's addresses are spread all over it
+        return str(VIRTUAL_NETWORK)
     return str(ip_network(f"{host}/{48 if ':' in host else 16}", strict=False))
 
 

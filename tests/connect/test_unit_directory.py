@@ -90,4 +90,9 @@ def test_the_redirected_networks_have_every_host_and_nothing_that_is_no_address(
     networks = [ip_network(each) for each in directory.networks]
     for host in (SERVICE, "10.0.0.3", "240.0.0.7", "fd00::7"):
         assert any(ip_address(host) in network for network in networks)
-    assert not any(ip_address("240.10.0.5") in network for network in networks)
+    assert not any(ip_address("192.0.2.1") in network for network in networks)
+
+
+def test_a_new_virtual_address_changes_no_pods_rules():
+    later = Directory(DIRECTORY.table, [*OTHERS, MeshAddresses("new", ("240.34.119.15",))])
+    assert later.networks == DIRECTORY.networks

@@ -16,7 +16,7 @@ from lictor.connect.discovery.traffic_entries import LoadBalancer, Subset
 from lictor.connect.intentions.allow_label import CONFIG_KEY, AllowList
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
-from lictor.connect.proxycfg.neighbors import Neighbors
+from lictor.connect.proxycfg.neighbors import SHARES_PORTS, Neighbors
 from lictor.connect.proxycfg.snapshot import (
     Address,
     Cluster,
@@ -195,6 +195,13 @@ def test_a_change_of_containers_or_routes_changes_no_filter_chain(protocol, chan
     before, after = (resources(parts(upstreams=api(protocol, **it))) for it in ({}, change))
     assert chains(before).items() <= chains(after).items()
     assert first_choices(after, "10.0.0.1", 80) == {f"10.0.0.{it}:21000" for it in choices}
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_only_the_envoy_of_a_nodes_proxy_lets_its_successor_listen_too(is_shared):
+    found = resources(parts(config={SHARES_PORTS: True} if is_shared else {}))
+    listeners = [it.config for (kind, _), it in found.items() if kind == LISTENER]
+    assert [bool(it.get("enable_reuse_port")) for it in listeners] == [is_shared] * 3
 
 
 def test_the_listener_has_a_filter_chain_for_each_address_and_exposed_port():
