@@ -32,6 +32,8 @@ class Opened(Struct, frozen=True, tag=True):
     unit: Unit
     name_server: str
     has_udp_log: bool
+    redirected: tuple[str, ...] = ()
+    """The addresses whose calls go to the unit's Envoy already, as a former proxy has asked."""
 
 
 class EarlierCall(Struct, frozen=True):

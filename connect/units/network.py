@@ -99,6 +99,7 @@ class UnitNetwork:
         """The proxy's sockets, each by a name that later releases must keep."""
         self.inherited: dict[str, socket.socket] = {}
         """The sockets to use in place of new ones, by the same names."""
+        self.inherited_redirection: Redirected | None = None
         with ExitStack() as stack:
             self.namespace = namespace = Namespace(placed.process)
             stack.callback(namespace.close)
@@ -124,6 +125,11 @@ class UnitNetwork:
     def marks_calls(self) -> bool:
         """Whether the rules mark the proxy's calls. If not, each socket must mark its own."""
         return self._rules.marks_calls
+
+    @property
+    def redirected(self) -> Redirected:
+        """The calls that the rules lead to the proxy."""
+        return self._rules.redirected
 
     def admit_unmarked(self, callers: tuple[str, ...]) -> None:
         """Lead the calls from these addresses to the proxy, although they have no mark."""
@@ -261,7 +267,8 @@ class UnitNetwork:
 
     def _install_with_redirection(self) -> None:
         """Some kernels have no packet log, and in a user namespace no rule may mark a packet."""
-        whole = replace(self._rules, unit=self.unit, redirected=Redirected.at_first(self.unit))
+        redirected = self.inherited_redirection or Redirected.at_first(self.unit)
+        whole = replace(self._rules, unit=self.unit, redirected=redirected)
         *preferred, plainest = (
             replace(whole, marks_calls=marks_calls, logs_udp=logs_udp)
             for marks_calls in (True, False)
@@ -273,6 +280,7 @@ class UnitNetwork:
                 break
         else:
             self._install(plainest)
+        self.inherited_redirection = None
         self._redirect_pending_calls()
 
     def _install(self, new: UnitRules) -> None:

@@ -25,7 +25,7 @@ from .model import RETIRE_TIMEOUT
 from .network import UnitNetwork
 from .relay_link import RelayLink
 from .sandboxes import Sandboxes
-from .succession import Identity, Sockets, Succession, bequeath
+from .succession import Estate, Identity, Succession, bequeath
 
 SYNC_USER: Final = 60088
 RELAY_USER: Final = 60089
@@ -49,7 +49,7 @@ class PodParent(Parent):
         self._succession, self._relay, self._sandboxes = succession, relay, Sandboxes()
         self._for_successor: socket.socket | None = None
         """Set while this parent holds the lock."""
-        self._inherited: dict[Identity, Sockets] = {}
+        self._inherited: dict[Identity, Estate] = {}
         self._has_predecessor = False
         self._lock_error = ""
         self._lock_at = 0.0
@@ -83,7 +83,8 @@ class PodParent(Parent):
     def _enter(self, placed: PlacedUnit) -> UnitNetwork:
         """No exit is watched, because a sandbox can outlast each of its processes."""
         network = UnitNetwork(replace(placed, process=self._sandboxes.present(placed.process)))
-        network.inherited = self._inherited.pop(network.namespace.identity, {})
+        if (estate := self._inherited.pop(network.namespace.identity, None)) is not None:
+            network.inherited, network.inherited_redirection = estate
         self._keep(placed.process, network)
         return network
 
@@ -142,10 +143,13 @@ class PodParent(Parent):
 
     def _hand_over(self) -> None:
         assert self._for_successor is not None
-        networks = self._networks.values()
+        estates = (
+            (each.namespace.identity, Estate(each.bound, each.redirected if each.dns else None))
+            for each in self._networks.values()
+        )
         try:
             with self._for_successor.accept()[0] as successor:
-                bequeath(successor, ((each.namespace.identity, each.bound) for each in networks))
+                bequeath(successor, estates)
                 self._give_up_lock(self._for_successor)
         except OSError as error:
             log.warning("the next proxy did not take the pods", error=str(error))

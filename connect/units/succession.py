@@ -1,7 +1,7 @@
 """Passes a node's pods from one parent to the next, with the listeners, so that no call is refused.
 
 The parents may be of two releases. The successor connects, and gets packets until the connection
-closes. Each has the sockets of one network, and as JSON that network's identity and their names.
+closes. Each has the sockets of one network, and a :class:`_Header` as JSON.
 
 Invariant: only the parent that holds the lock changes a pod's rules.
 """
@@ -12,23 +12,34 @@ import fcntl
 import socket
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from .link import MAX_SOCKETS
+from .rules import Redirected
 
 Identity: TypeAlias = tuple[int, int]
-Sockets: TypeAlias = dict[str, socket.socket]
 
 TIMEOUT: Final = 5.0
 """Seconds for each packet."""
-MAX_BYTES: Final = 4096
+MAX_BYTES: Final = 128 * 1024
 
 
 class _Header(msgspec.Struct, frozen=True):
     network: Identity
     names: tuple[str, ...]
+    """Of the sockets."""
+    redirected: dict[str, Any] | None = None
+    """The fields of :class:`Redirected`, unless they are too large."""
+
+
+class Estate(NamedTuple):
+    """What a successor gets of one network."""
+
+    sockets: dict[str, socket.socket]
+    redirected: Redirected | None
+    """The calls that the former proxy gets. It carries them until the next one is ready."""
 
 
 class Succession:
@@ -56,9 +67,9 @@ class Succession:
         """Leave the lock to the successor."""
         fcntl.flock(self._lock, fcntl.LOCK_UN)
 
-    def inherit(self) -> dict[Identity, Sockets]:
+    def inherit(self) -> dict[Identity, Estate]:
         """Ask the holder of the lock to give it up; return its sockets. Also raises ValueError."""
-        inherited: dict[Identity, Sockets] = {}
+        inherited: dict[Identity, Estate] = {}
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
             link.settimeout(TIMEOUT)
             link.connect(str(self._path))
@@ -68,12 +79,22 @@ class Succession:
                 if not packet:
                     return inherited
                 header = msgspec.json.decode(packet, type=_Header)
-                inherited[header.network] = dict(zip(header.names, sockets, strict=True))
+                named = dict(zip(header.names, sockets, strict=True))
+                inherited[header.network] = Estate(named, _redirected(header.redirected))
 
 
-def bequeath(successor: socket.socket, networks: Iterable[tuple[Identity, Sockets]]) -> None:
-    """Send the sockets of ``networks`` to ``successor``. Raises OSError."""
+def _redirected(fields: dict[str, Any] | None) -> Redirected | None:
+    if fields is None:
+        return None
+    return msgspec.convert([fields.get(name, ()) for name in Redirected._fields], Redirected)
+
+
+def bequeath(successor: socket.socket, networks: Iterable[tuple[Identity, Estate]]) -> None:
+    """Send ``networks`` to ``successor``. Raises OSError."""
     successor.settimeout(TIMEOUT)
-    for network, sockets in networks:
-        header = msgspec.json.encode(_Header(network, tuple(sockets)))
+    for network, (sockets, redirected) in networks:
+        fields = None if redirected is None else redirected._asdict()
+        header = msgspec.json.encode(_Header(network, tuple(sockets), fields))
+        if len(header) > MAX_BYTES:
+            header = msgspec.json.encode(_Header(network, tuple(sockets)))
         socket.send_fds(successor, [header], [each.fileno() for each in sockets.values()])

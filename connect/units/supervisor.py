@@ -182,7 +182,9 @@ class Supervisor:
             if network.dns is None or self._opened.get(process) is network.dns:
                 continue
             udp_log = [network.dropped_udp] if network.dropped_udp else []
-            opened = link.Opened(process, network.unit, network.name_server, bool(udp_log))
+            unit, name_server = network.unit, network.name_server
+            redirected = network.redirected.networks if unit.needs_envoy else ()
+            opened = link.Opened(process, unit, name_server, bool(udp_log), redirected)
             with self._maker.open_channel(
                 network.namespace.descriptor, network.user, is_marked=not network.marks_calls
             ) as supply:

@@ -134,7 +134,7 @@ class PodEnvoyPlane(EnvoyPlane):
         self._unconfirmed: set[str] = set()
         """The hosts that Envoy may not have a rule for, so that it would send plain text there."""
         self._has_unconfirmed = asyncio.Event()
-        self._has_started = False
+        self._has_started = self._is_in_charge = False
         self.has_successor = False
         """Whether another proxy now says in the registration what Envoy follows."""
 
@@ -142,7 +142,7 @@ class PodEnvoyPlane(EnvoyPlane):
     @override
     def protocol(self) -> str:
         """The listeners in the pod's network may be those of a former proxy's Envoy."""
-        return super().protocol if self._has_started else ""
+        return super().protocol if self._is_in_charge else ""
 
     @override
     async def serve(self, stopping: asyncio.Event) -> None:
@@ -174,6 +174,9 @@ class PodEnvoyPlane(EnvoyPlane):
             return None
         known = self._known_hosts(directory.hosts_of(ready), snapshot, now)
         self._is_waiting = not (self.protocol and self.feed.is_loaded)
+        self._is_in_charge |= self._has_started and not (self._unconfirmed or self._loading.until)
+        if not self._is_in_charge:  # a former proxy's Envoy may be carrying the calls
+            return None
         redirected = redirection(directory, self._name_server, snapshot)
         if not snapshot.mesh.transparent_proxy.mesh_destinations_only:
             redirected = redirected._replace(networks=tuple(sorted(known)))

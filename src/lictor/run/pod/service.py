@@ -139,6 +139,8 @@ class PodService(ContainerService):
     async def _register(self, instance: ContainerInstance, held: AsyncExitStack) -> None:
         self._note_calls(instance, CONNECTING | CONNECTED | CLOSING)
         if self.unit.needs_envoy:  # whose predecessor follows the same registration
+            for host in self._opened.redirected:
+                self._note_call(Address(host=host, port=0))
             instance.set_neighbors(self._find_neighbors())
 
         def on_failure(error: AgentError) -> None:
