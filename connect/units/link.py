@@ -87,7 +87,7 @@ class Serving(Struct, frozen=True, tag=True):
     registered: frozenset[Process] = frozenset()
     """The units that the agent knows, so that their Envoys can start."""
     obstacles: dict[str, str] = {}
-    """What some of the other units wait for, by container ID."""
+    """What some units wait for, by container ID."""
 
 
 class Probed(Struct, frozen=True, tag=True):

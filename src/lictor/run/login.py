@@ -72,6 +72,8 @@ class Login:
         self._tokens: list[IssuedToken] = []
         """Those that were not logged out, oldest first."""
         self._renew_at = inf
+        self.on_renewal: Callable[[Exception | None], None] = lambda _: None
+        """Gets the error of each attempt to stay logged in, or ``None``."""
 
     async def open(self) -> None:
         """Log in. Raises AgentError or OSError."""
@@ -103,6 +105,7 @@ class Login:
                 previous = error
             else:
                 previous = None
+            self.on_renewal(previous)
 
     async def close(self) -> None:
         """Log out. A failure is logged: the program's own result matters more."""

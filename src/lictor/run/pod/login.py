@@ -43,8 +43,11 @@ class PodLogin:
         except FileNotFoundError:
             await self._login.open()
 
-    async def keep_renewed(self, move: Callable[[], Awaitable[None]]) -> NoReturn:
-        """See :meth:`Login.keep_renewed`."""
+    async def keep_renewed(
+        self, move: Callable[[], Awaitable[None]], on_renewal: Callable[[Exception | None], None]
+    ) -> NoReturn:
+        """See :meth:`Login.keep_renewed`, and :attr:`Login.on_renewal`."""
+        self._login.on_renewal = on_renewal
         await self._login.keep_renewed(move)
 
     async def close(self) -> None:

@@ -10,7 +10,7 @@ from typing import Final, override
 
 import structlog
 
-from lictor.client.errors import AgentError, ClientError
+from lictor.client.errors import AgentError, ClientError, Refused
 from lictor.connect.firewall.connections import (
     CLOSING,
     CONNECTED,
@@ -43,6 +43,7 @@ SAMPLE_INTERVAL: Final = 60.0
 """Seconds between two looks at the pod's connections. A closed one stays listed for as long."""
 ENVOY_INTERVAL: Final = 0.1
 """Seconds between two looks for the calls that the kernel holds back for an Envoy."""
+NO_LOGIN: Final = "the node cannot log in for it"
 
 log = structlog.get_logger("proxy")
 
@@ -98,7 +99,9 @@ class PodService(ContainerService):
                     aclosing(AgentLink(login.address, shared.runtime, max_idle=1)) as self._agent,
                     asyncio.TaskGroup() as tasks,
                 ):
-                    renewing = tasks.create_task(login.keep_renewed(self._register_again))
+                    renewing = tasks.create_task(
+                        login.keep_renewed(self._register_again, self._on_renewal)
+                    )
                     await super()._serve(predecessor)
                     renewing.cancel()
         except* WrongIdentity:
@@ -115,7 +118,7 @@ class PodService(ContainerService):
             try:
                 await login.open()
             except ClientError as error:
-                await self._pause(f"the node cannot log in for it: {error}")
+                await self._pause(f"{NO_LOGIN}: {error}")
             else:
                 return True
         return False
@@ -129,7 +132,11 @@ class PodService(ContainerService):
             self.obstacle = obstacle
             self._shared.on_change(self)
             if obstacle:
-                log.warning("pod not served yet", cause=obstacle)
+                log.warning("pod is not served", cause=obstacle)
+
+    def _on_renewal(self, error: Exception | None) -> None:
+        if self.plane is not None:  # the sync reports an agent that is down
+            self._set_obstacle(f"{NO_LOGIN}: {error}" if isinstance(error, Refused) else "")
 
     async def _register_again(self) -> None:
         if self._instance is not None and not self.has_successor:
