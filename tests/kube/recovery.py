@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import shutil
+from functools import partial
 
 from containers.story import expect
 
+from kube import manifests
 from kube.host import LICTOR, Host, enrolled_host
+from kube.namespace import MESHED, RESTRICTED, Namespace
 from kube.node import FIRST
 from kube.story import Story
 
@@ -15,10 +18,28 @@ GUIDE, REFERENCE = "docs/guides/kubernetes.md", "docs/reference/helm.md"
 AGENT, ADMIN = (f"--selector=app.kubernetes.io/component={it}" for it in ("agent", "admin"))
 
 
+def _web_server() -> manifests.Manifest:
+    command = ["sh", "-c", "trap exit TERM; httpd -f -p 8000 -h /etc & wait"]
+    ports = [{"containerPort": 8000}]
+    return manifests.container("app", command=command, image="local/busybox:1", ports=ports)
+
+
+def _reached(pods: Namespace) -> set[str]:
+    """The names of the two pods that answer the other one."""
+    first, second = pods.pods()
+    get = "timeout 4 wget -qO- http://{}:8000/hostname || :"
+    pairs = (first, second), (second, first)
+    answers = (
+        pods.execute(one.name, "sh", "-c", get.format(other.address)) for one, other in pairs
+    )
+    return {answer.strip() for answer in answers} - {""}
+
+
 class RecoveryStory(Story):
     def play(self) -> None:
         self.interrupt_the_setup()
         self.lictor("kv", "put", "kept", "yes")
+        self.lictor("intention", "create", "-deny", "*", "denied--shop")
         with enrolled_host(self, "db-1") as host:
             self.manual(GUIDE, "snapshot save")
         self.lictor("host", "remove", host.name)  # a rotation would wait for it
@@ -88,10 +109,18 @@ class RecoveryStory(Story):
             self.check_key()
 
     def start_anew(self, host: Host) -> None:
+        pods = Namespace(self, "shop")
+        with self.steps("pods in the mesh, with a deny"):
+            pods.create(RESTRICTED | MESHED)
+            pods.start(*(manifests.pod(name, _web_server()) for name in ("allowed", "denied")))
+            self.until("the deny", partial(_reached, pods), lambda it: it == {"allowed"})
         with self.steps("the namespace deleted"):
-            self.helm("uninstall")
+            self.helm("uninstall", "--no-hooks")
             self.kubectl("delete", "namespace", "lictor")
         self.install()  # the node still has the data of the old cluster's agent
+        with self.steps("the empty cluster admits no pod"):
+            self.until("the wait", self.admin_log, lambda it: "awaits-restore" in it)
+            expect(not _reached(pods), "no call")
         with self.steps("the snapshot restored in the new cluster, and its host back"):
             agents, cluster = self.node_agents(), self.secret("lictor-agent")["cluster"]
             self.manual(REFERENCE, "snapshot restore")
@@ -103,6 +132,8 @@ class RecoveryStory(Story):
             self.until_ready()
             expect(self.node_agents() == agents, "the node has the same agent")
             expect(self.secret("lictor-agent")["cluster"] == cluster, "the same cluster")
+        with self.steps("the pods call each other again, and the deny holds"):
+            expect(self.until("calls", partial(_reached, pods)) == {"allowed"}, "the deny")
 
     def admin_log(self) -> str:
         return self.kubectl("logs", "deploy/lictor-admin")
