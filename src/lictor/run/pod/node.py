@@ -101,9 +101,9 @@ class PodProxy(NodeProxy):
         def on_failure(failure: AgentFailure) -> None:
             if isinstance(failure, AgentRefusal) and failure.status != NOT_FOUND:
                 self._has_agent.set()
-            if str(failure) != self._failure:
-                log.warning("the catalog's addresses are not current", error=str(failure))
-            self._failure = str(failure)
+            before, self._failure = self._failure, str(failure)
+            if self._failure != before:
+                log.warning("the catalog's addresses are not current", error=self._failure)
 
         runtime, agent = self._shared.runtime, self._shared.agent.http
         await watch(agent, runtime.clock, runtime.rng, ADDRESSES, on_reply, on_failure)

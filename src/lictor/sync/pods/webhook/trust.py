@@ -45,9 +45,9 @@ class Trust:
             try:
                 is_settled, last = await self.renew(), ""
             except KubernetesError as error:
-                if str(error) != last and error.status != HTTPStatus.CONFLICT:
-                    log.warning("failed to check the webhook's certificate", error=str(error))
-                is_settled, last = False, str(error)
+                is_settled, before, last = False, last, str(error)
+                if last != before and error.status != HTTPStatus.CONFLICT:
+                    log.warning("failed to check the webhook's certificate", error=last)
             await self._clock.sleep(INTERVAL if is_settled else BUSY_INTERVAL)
 
     async def renew(self) -> bool:
