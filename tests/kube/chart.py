@@ -87,10 +87,11 @@ class ChartStory(Story):
         expect(not self.failures, f"no failed write: {self.failures}")
 
     def check_installation(self) -> None:
-        with self.steps("three voters, the node's agent, the UI, and no finding of the doctor"):
+        with self.steps("three voters, the node's agent, the UI, and the doctor's one warning"):
             expect(self.voters() == SERVERS, "three voters")
             expect(list(self.hosts().values()) == ["alive"] * 4, "four live hosts")
-            self.until("the doctor", lambda: self.manual(GUIDE, "lictor doctor"))
+            expected = "[servers-share-node]", "ok, 1 warning"  # the cluster has one node
+            self.until("the doctor", self.doctor, lambda it: all(map(it.__contains__, expected)))
             url = f"https://{self.get('service', 'lictor')['spec']['clusterIP']}:8501"
             curl = "curl", "--insecure", "--silent", "--fail"
             expect("<html" in run(*curl, f"{url}/ui/", seconds=10), "the UI")

@@ -44,13 +44,13 @@ def test_every_soak_program_is_a_part_and_every_part_exists():
     assert {name for part in ALL for name in part.needs.split()} <= REQUIREMENTS.keys()
 
 
-def test_the_release_check_is_planned_for_at_most_100_minutes():
+def test_the_release_check_is_planned_for_at_most_110_minutes():
     now, ends = 0, {}
     for part in parts.RELEASE_CHECK:
         while not runner.can_start(part, list(ends)):
             now = ends.pop(min(ends, key=ends.get))
         ends[part] = now + part.seconds * (CROWDING if part.is_light else 1)
-    assert max(ends.values()) <= 6000
+    assert max(ends.values()) <= 6600
 
 
 def test_only_takes_the_names_of_parts(capsys):

@@ -106,6 +106,8 @@ class PodProxy(NodeProxy):
                 log.warning("the catalog's addresses are not current", error=self._failure)
 
         runtime, agent = self._shared.runtime, self._shared.agent.http
+        while not agent.credential().token:  # without the node's token, the list would be empty
+            await runtime.clock.sleep(POLL_INTERVAL)
         await watch(agent, runtime.clock, runtime.rng, ADDRESSES, on_reply, on_failure)
 
     def _refresh_all(self) -> None:

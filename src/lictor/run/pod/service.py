@@ -113,7 +113,7 @@ class PodService(ContainerService):
         """Return False if the pod has ended first."""
         while not self.stopping.is_set():
             if not await self._clock.wait(self._has_agent, until=self._clock.now() + AGENT_WAIT):
-                self._set_obstacle("the node's agent is down, or is of an earlier release")
+                self._set_obstacle("the node's agent is down or outdated, or the node has no token")
                 continue
             try:
                 await login.open()

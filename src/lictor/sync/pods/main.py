@@ -152,7 +152,8 @@ class PodSync:
         except OSError as error:
             raise SyncError(f"the proxy does not answer: {error}") from error
         age = self._tasks.now() - self._began
-        health.is_starting &= not can_replace_predecessor(self._status, plan.units, age=age)
+        if desired.token and can_replace_predecessor(self._status, plan.units, age=age):
+            health.is_starting = False
 
     def _next_plan(self) -> Plan:
         """Wait for a change, or else until the parent should be asked for its status again."""
