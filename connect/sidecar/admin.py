@@ -17,7 +17,7 @@ from lictor.connect.errors import ConnectError
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.runtime.tasks import TaskSet
 
-if TYPE_CHECKING:  # the sidecar of an Envoy has neither
+if TYPE_CHECKING:  # the relay of probes has neither
     from lictor.connect.proxy.parent.supervisor import Supervisor
     from lictor.connect.proxycfg.watcher import ConfigWatcher
 

@@ -91,7 +91,6 @@ class Unit(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The container's own address."""
     advertised: tuple[str, int] = ("", 0)
     """Where the catalog lists the unit's proxy. An empty host stands for the agent's."""
-    agent_socket: str = ""
     pod: PodSettings | None = None
     allow: str | None = None
     """The label ``lictor.allow``, with qualified names; ``None`` without the label."""

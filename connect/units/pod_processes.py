@@ -43,10 +43,13 @@ def pod_of(cgroups: str, own_cgroups: str) -> str:
 def processes_of(containers: Collection[str]) -> Iterator[Process]:
     """The processes of the pods with these IDs, oldest first."""
     own_cgroups, found = Path("/proc/self/cgroup").read_text(), []
+    starts = [f"pod{container[:8]}" for container in containers]
     for pid in filter(str.isdecimal, os.listdir("/proc")):  # noqa: PTH208 - thousands of names
         with suppress(OSError):  # it has just ended
-            cgroups = Path(f"/proc/{pid}/cgroup").read_bytes().decode(errors="replace")
-            uid = pod_of(cgroups, own_cgroups) if "pod" in cgroups else ""
+            with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:  # noqa: PTH123 - faster
+                cgroups = file.read().decode(errors="replace")
+            is_candidate = any(start in cgroups for start in starts)
+            uid = pod_of(cgroups, own_cgroups) if is_candidate else ""
             if (container := re.sub("[-_]", "", uid)) in containers:
                 status = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
                 found.append((int(status[19]), int(pid), container, uid))  # by its start

@@ -1,1 +1,1 @@
-"""The unprivileged proxy of a node's containers, and what a pod's sidecar shares with it."""
+"""The unprivileged proxy of a node's containers, on which the proxy of its pods is built."""

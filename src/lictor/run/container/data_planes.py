@@ -128,7 +128,9 @@ class BuiltinPlane(Proxy):
         snapshot, before = self.feed.snapshot, self._published
         if snapshot is None or snapshot.container is None or not self.feed.loaded_version:
             return None
-        snapshot = self._for_workers(snapshot, neighbors, peers)
+        listening, local = self._around.instance.listening, local_peers(neighbors, peers)
+        own = replace(snapshot.container, listening=listening, local_peers=local)
+        snapshot = self._for_workers(replace(snapshot, container=own), neighbors, peers)
         container = snapshot.container
         assert container is not None
         if before is None or self._has_changed or container != before.container:
@@ -144,13 +146,8 @@ class BuiltinPlane(Proxy):
         self, snapshot: Snapshot, neighbors: Neighbors, peers: Mapping[str, Peer]
     ) -> Snapshot:
         assert snapshot.container is not None
-        container = replace(
-            snapshot.container,
-            listening=self._around.instance.listening,
-            local_peers=local_peers(neighbors, peers),
-            awaited=awaited_hosts(snapshot, neighbors, peers),
-        )
-        return replace(snapshot, container=container)
+        awaited = awaited_hosts(snapshot, neighbors, peers)
+        return replace(snapshot, container=replace(snapshot.container, awaited=awaited))
 
 
 class EnvoyPlane:

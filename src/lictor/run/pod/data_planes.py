@@ -17,7 +17,7 @@ from lictor.connect.proxycfg.snapshot import PATIENT_TIMEOUT, Address, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.node_proxy_workers import WorkerPool
 from lictor.connect.units.directory import Directory
-from lictor.connect.units.reach import Peer, hosts_of, local_peers
+from lictor.connect.units.reach import Peer, hosts_of
 from lictor.connect.units.rules import Redirected
 from lictor.run.container.data_planes import BuiltinPlane, EnvoyPlane, Surroundings
 
@@ -108,12 +108,7 @@ class PodBuiltinPlane(BuiltinPlane):
         self, snapshot: Snapshot, neighbors: Neighbors, peers: Mapping[str, Peer]
     ) -> Snapshot:
         assert snapshot.container is not None
-        container = replace(
-            snapshot.container,
-            listening=self._around.instance.listening,
-            local_peers=local_peers(neighbors, peers),
-            follows_calls=True,
-        )
+        container = replace(snapshot.container, follows_calls=True)
         upstreams = tuple(each for each in snapshot.upstreams if each.name in self._ready)
         return replace(snapshot, container=container, upstreams=upstreams)
 

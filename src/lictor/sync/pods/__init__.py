@@ -1,1 +1,1 @@
-"""The mesh in Kubernetes: adds sidecars to manifests, and tells the sidecars about the pods."""
+"""The mesh in Kubernetes: the webhook that admits pods, and the sync that tells a node of them."""
