@@ -135,11 +135,10 @@ def pod_meshes(facts: Facts) -> Iterator[Finding]:
 
 
 def _silent_node(node: str) -> Finding:
-    find = command_line("kubectl -n lictor get pods --field-selector spec.nodeName={}", node)
     return warning(
         node,
         "its pod of the DaemonSet lictor-proxy does not report, so new pods of the mesh may not "
         "start there, and calls of its pods may fail",
-        f"Find that pod with `{find}`. Read `kubectl -n lictor logs POD -c sync`, and the same "
-        "with `-c proxy` and `-c probes`.",
+        "Find that pod with `kubectl -n lictor get pods -o wide`. Read "
+        "`kubectl -n lictor logs POD -c sync`, and the same with `-c proxy` and `-c probes`.",
     )
