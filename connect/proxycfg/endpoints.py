@@ -10,7 +10,6 @@ import msgspec
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.hosts import HOST_NAME
 from lictor.connect.records import VIRTUAL_TAGS, AddressDefinition
-from lictor.registry.model.records import SERF_HEALTH
 
 from . import agent_responses as api
 from . import mesh_gateways
@@ -19,6 +18,8 @@ from .snapshot import Endpoint, Locality
 from .spec import locality_of
 from .watches import TERMINATING, Reader
 
+GOSSIP_CHECK: Final = "serfHealth"
+"""The ID of a node's liveness check. A proxy does not load the registry's records."""
 MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
 """How the IDs of the checks of maintenance mode begin."""
 
@@ -109,7 +110,7 @@ def virtual_addresses(instance: api.ServiceEntry) -> tuple[str, ...]:
 def id_on_failed_node(instance: api.ServiceEntry) -> str | None:
     """The ID of ``instance``, if gossip has declared its node failed."""
     checks = {(check.check_id, check.status) for check in instance.checks or ()}
-    return instance.service.id if (SERF_HEALTH, "critical") in checks else None
+    return instance.service.id if (GOSSIP_CHECK, "critical") in checks else None
 
 
 def _wan_address(instance: api.ServiceEntry) -> tuple[str, int]:

@@ -62,7 +62,7 @@ def switch(
 
 def _checked(api: ServiceAPI, draft: Draft, success: Result, restore: Callable[[], None]) -> Result:
     """``success``, unless the calls to the new version fail."""
-    echo("The weights are written. Waiting for calls and open connections to move.", err=True)
+    echo("The weights are written. Waiting for open connections to move.", err=True)
     try:
         decision = switch_check.watch(api, old=draft.old, new=draft.new)
     except (ClientError, KeyboardInterrupt) as error:

@@ -19,7 +19,7 @@ from support.sidecars import TIMEOUT
 from lictor.connect.proxycfg.neighbors import NEIGHBORS, OWN_ADDRESSES, Neighbors
 from lictor.connect.proxycfg.snapshot import Neighbor
 from lictor.connect.records import CONTAINER_NAME, INBOUND_PORT
-from lictor.registry.doctor.containers import NOT_ADMITTED, NOT_LISTENING
+from lictor.registry.doctor.containers import NOT_ADMITTED, NOT_LISTENING, PROXY_LOGS
 
 pytestmark = [
     pytest.mark.slow,
@@ -93,10 +93,11 @@ def play(directory):
             return set(found)
 
         wait_for("the findings", lambda: failing() == {OWN, CLOSED, PUBLIC}, seconds=TIMEOUT)
+        not_admitted = NOT_ADMITTED.format(proxy_log=PROXY_LOGS["container"])
         assert found == {
             OWN: ("shop-web-1", NOT_LISTENING, True),
-            CLOSED: ("shop-db-1", NOT_ADMITTED, True),
-            PUBLIC: ("shop-db-1", NOT_ADMITTED, True),
+            CLOSED: ("shop-db-1", not_admitted, True),
+            PUBLIC: ("shop-db-1", not_admitted, True),
         }
         assert check(agent, "instance-unreachable")["Status"] == "skipped"
         for address in ((WEB, OWN), (DB, PUBLIC)):

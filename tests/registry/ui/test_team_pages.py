@@ -779,10 +779,10 @@ def test_a_job_is_listed_by_its_name_also_without_figures(tab, api):
 
 
 def test_a_pod_without_a_port_is_a_client(tab, api):
-    meta = {"lictor-outbound-only": "true", "external-source": "kubernetes", "pod-name": "mail-1"}
-    pod = {"Service": "mail-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Meta": meta}
-    api.register("w", pod | {"Proxy": {"DestinationServiceName": "mail"}})
+    meta = {"lictor-outbound-only": "true", "external-source": "kubernetes", "pod-name": "feed-1"}
+    pod = {"Service": "feed-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Meta": meta}
+    api.register("w", pod | {"Proxy": {"DestinationServiceName": "feed"}})
     tab.open("services")
     tab.shows("1 client running")
-    tab.click("mail")
-    expect(tab.main.locator("tbody")).to_contain_text("mailclient")
+    tab.click("feed")
+    expect(tab.main.locator("tbody")).to_contain_text("feedclient")
