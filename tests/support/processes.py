@@ -90,12 +90,16 @@ def _claims() -> int:
     return os.open(peers() / "ports.lock", os.O_CREAT | os.O_RDWR, 0o600)
 
 
+MESH_PORTS: Final = frozenset({15001, 15006, 15007, 15020, 15053, 21000})
+"""A proxy in a test's own network namespace listens at these without drawing them."""
+
+
 def free_port() -> int:
     """A port that is free for TCP and UDP on loopback, and that no living process has drawn."""
     chooser, claims = random.SystemRandom(), _claims()
     for _ in range(200):
         port = chooser.randrange(FIRST_PORT, LAST_PORT)
-        if port in _drawn:
+        if port in _drawn or port in MESH_PORTS:
             continue
         with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
