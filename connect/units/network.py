@@ -14,6 +14,7 @@ from collections.abc import Callable, Container, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from typing import Final
 
 import msgspec
@@ -266,13 +267,12 @@ class UnitNetwork:
         self.dns, self.listeners, self.dropped_udp = None, [], None
 
     def _install_with_redirection(self) -> None:
-        """Some kernels have no packet log, and in a user namespace no rule may mark a packet."""
+        """Some kernels lack zones or a packet log, and in a user namespace no rule may mark."""
         redirected = self.inherited_redirection or Redirected.at_first(self.unit)
         whole = replace(self._rules, unit=self.unit, redirected=redirected)
         *preferred, plainest = (
-            replace(whole, marks_calls=marks_calls, logs_udp=logs_udp)
-            for marks_calls in (True, False)
-            for logs_udp in (True, False)
+            replace(whole, marks_calls=marks_calls, has_zones=has_zones, logs_udp=logs_udp)
+            for has_zones, marks_calls, logs_udp in product((True, False), repeat=3)
         )
         for candidate in preferred:
             with suppress(FirewallError):  # the last attempt reports the cause

@@ -41,6 +41,8 @@ SIDECAR_TABLES: Final = ("lictor-inbound", "lictor-outbound", "lictor-sources")
 """The tables of a sidecar of 0.6.0, which the lasting table replaces in one transaction."""
 UDP_LOG_GROUP: Final = 86
 """The group of the kernel's packet log to which a container's dropped UDP goes."""
+QUERY_ZONE: Final = 86
+"""The zone of connection tracking for the proxy's own DNS queries."""
 
 _ADDRESS_TYPES: Final = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
 _TRANSFER: Final = "tcp flags & (syn|rst) == 0"
@@ -96,6 +98,8 @@ class UnitRules:
     """The addresses whose calls reach the proxy without that mark. A pod takes those of all, since
     a cloud may clear it."""
     logs_udp: bool = False
+    has_zones: bool = True
+    """Whether the kernel can track connections in separate zones."""
 
 
 def lasting_table(rules: UnitRules) -> str:
@@ -298,8 +302,11 @@ def _unless_to(addresses: Sequence[str], verdict: str) -> list[str]:
 def _marks(rules: UnitRules) -> list[str]:
     """Mark the proxy's calls to the unit's own networks, so that they reach a neighbor's proxy."""
     subnets = [str(ip_interface(interface).network) for interface in rules.unit.interfaces]
+    own_queries = f"{_FROM_PROXY} udp dport 53 ct original zone set {QUERY_ZONE}"
     return [
         f"{_TRANSFER} accept",
+        # else a program's query from the same port would follow the proxy's, and miss the resolver
+        *([own_queries] if rules.has_zones else []),
         # while nothing listens, a call is retried and not refused
         f"tcp sport {OUTBOUND_PORT} {_REFUSAL} drop",
         *(f"{probe} accept" for probe in _marked(PROBE_DSCP)),
