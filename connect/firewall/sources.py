@@ -21,6 +21,12 @@ PROBE_DSCP: Final = 0x1B
 
 Source: RFC 2474, values for local use.
 """
+MESH_SEGMENT_SIZE: Final = 1193
+"""The maximum segment size, in bytes, that marks a proxy's call to a pod's public port.
+
+A cloud may clear the DSCP, but it only lowers this size to fit a link. Every link of IPv6 carries
+segments of 1,220 bytes, and no usual link gives an odd number.
+"""
 
 
 def stand_in_prefixes(addresses: Iterable[str]) -> dict[str, str]:

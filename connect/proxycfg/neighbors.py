@@ -63,6 +63,8 @@ class Neighbors(Struct, frozen=True):
     """By the service of their pods."""
     followed: tuple[str, ...] | None = None
     """For a pod: the further services that it calls. ``None`` stands for all that it may call."""
+    marked: tuple[str, ...] = ()
+    """The proxy IDs of the pods whose declared port is public, so that calls to it need a mark."""
 
     @classmethod
     def parse(cls, text: str) -> Neighbors:
@@ -79,6 +81,12 @@ class Neighbors(Struct, frozen=True):
 
         ``lost`` has the IDs of the proxies on failed nodes. The other arguments name the caller.
         """
+        for part in self._parts(upstream, caller, caller_id, lost):
+            yield _with_marks(part, {*self.marked}) if self.marked else part
+
+    def _parts(
+        self, upstream: Upstream, caller: ServiceIdentity, caller_id: str, lost: Container[str]
+    ) -> Iterator[Upstream]:
         if not self.services:
             yield upstream
             return
@@ -134,6 +142,15 @@ def is_routed(upstream: Upstream) -> bool:
         chain.datacenter,
     )
     return bool(others or node.resolver is None or node.load_balancer or not is_whole)
+
+
+def _with_marks(upstream: Upstream, proxy_ids: Container[str]) -> Upstream:
+    def marked(cluster: Cluster) -> Cluster:
+        endpoints = (replace(it, is_marked=it.service_id in proxy_ids) for it in cluster.endpoints)
+        return replace(cluster, endpoints=tuple(endpoints))
+
+    clusters = {name: marked(cluster) for name, cluster in upstream.clusters.items()}
+    return replace(upstream, clusters=clusters)
 
 
 def _without_catalog(upstream: Upstream, caller: ServiceIdentity, identity: str) -> Upstream:

@@ -73,6 +73,8 @@ class Address(Part, frozen=True):
     """Whether a listener on ``0.0.0.0`` also accepts IPv6, where the host has it."""
     source: str = ""
     """The local IP address from which to dial it; empty leaves the choice to the kernel."""
+    is_marked: bool = False
+    """Whether to dial it with ``MESH_SEGMENT_SIZE``."""
 
     @override
     def __str__(self) -> str:
@@ -178,6 +180,8 @@ class Endpoint(Part, frozen=True):
     """For a terminating or mesh gateway: the name by which it routes."""
     is_critical: bool = False
     """Whether it is a neighbor that is used only because no instance is healthy."""
+    is_marked: bool = False
+    """Whether it is a pod with a public port, at which only a marked call reaches the proxy."""
 
     @property
     def key(self) -> tuple[str, int, str]:

@@ -64,18 +64,25 @@ def neighbors_of(unit: Unit, table: Table) -> Neighbors:
                 public=(*member.public, SIDECAR_PORT),
             )
             containers[member.service] += (neighbor,)
+    marked = {it.proxy_id: it.routed_port for it in table.members if it.routed_port in it.public}
     frontends: dict[str, tuple[ProxyFrontend, ...]] = defaultdict(tuple)
     for frontend in table.frontends:
-        frontends[frontend.service] += (_for_proxy(frontend, unit.proxy_id),)
-    return Neighbors(dict(services), sidecars, dict(containers), dict(frontends))
+        frontends[frontend.service] += (_for_proxy(frontend, unit.proxy_id, marked),)
+    return Neighbors(dict(services), sidecars, dict(containers), dict(frontends), marked=(*marked,))
 
 
-def _for_proxy(frontend: Frontend, own_proxy_id: str) -> ProxyFrontend:
+def _for_proxy(frontend: Frontend, own_proxy_id: str, marked: Mapping[str, int]) -> ProxyFrontend:
     """A port of a Kubernetes Service, as the pod of ``own_proxy_id`` calls it.
 
-    Within its own pod, a proxy can call only its public listener.
+    Within its own pod, a proxy can call only its public listener. ``marked`` has the declared ports
+    that are public, by proxy ID. The table lists the proxy's port for them, which needs no mark.
     """
-    listed = (*frontend.backends, *(backend for _, backend in frontend.others))
+    listed = [
+        backend._replace(port=marked.get(backend.proxy_id, SIDECAR_PORT))
+        if backend.port == SIDECAR_PORT
+        else backend
+        for backend in (*frontend.backends, *(backend for _, backend in frontend.others))
+    ]
     backends = [backend for backend in listed if backend.proxy_id != own_proxy_id]
     own_pod = [backend for backend in listed if backend.proxy_id == own_proxy_id]
     if frontend.is_declared:

@@ -22,7 +22,13 @@ from ipaddress import (
 from typing import Final, NamedTuple
 
 from lictor.connect.firewall.rules import SYN, deletion, family_of
-from lictor.connect.firewall.sources import FIXED_SOURCES, MESH_DSCP, PROBE_DSCP, stand_in_prefixes
+from lictor.connect.firewall.sources import (
+    FIXED_SOURCES,
+    MESH_DSCP,
+    MESH_SEGMENT_SIZE,
+    PROBE_DSCP,
+    stand_in_prefixes,
+)
 
 from .model import (
     DNS_PORT,
@@ -188,13 +194,17 @@ def _to_listeners(rules: UnitRules) -> list[str]:
     if not unit.pod:
         # as plain TCP, the declared port would get the headers that only a proxy may set
         direct, declared = direct | {declared}, 0
+    to_declared = f"tcp dport {declared} redirect to :{SIDECAR_PORT}"
+    marked = f"tcp option maxseg size {MESH_SEGMENT_SIZE}"
     return [
         # the proxy dials the original address, which must be neither loopback nor another host
         *_unless_to(unit.addresses, "accept"),
         *(f"{probe} redirect to :{PATH_PROBE_PORT}" for probe in _probes(unit)),
+        # the mesh calls a public port by its own number, so that a NetworkPolicy for it applies
+        *([f"{marked} {to_declared}"] if (declared, "tcp") in unit.public else []),
         f"tcp dport {_set_of(sorted(direct - {0}))} accept",
         *_from_host(unit, "saddr", "dport"),
-        *([f"tcp dport {declared} redirect to :{SIDECAR_PORT}"] if declared else []),
+        *([to_declared] if declared else []),
         *(f"{call} redirect to :{OTHER_PORTS}" for call in _mesh_calls(rules)),
     ]
 

@@ -35,14 +35,17 @@ def dialed(found, caller=9):
         ([1, 2], [], 80, 1, {"1:21000", "2:80"}),
         ([1, 2], [], 81, 1, {"2:81"}),
         ([1], [], 81, 1, {"10.96.0.1:8000"}),
-        ([3], [], 80, 9, {"3:21000"}),
+        ([3], [], 80, 9, {"3:80"}),
+        ([3], [], 80, 3, {"3:21000"}),
+        ([4], [], 80, 9, {"4:21000"}),
         ([3], [], 81, 9, None),
     ],
 )
 def test_a_service_leads_to_the_pods_that_kubernetes_chose(
     ready, unready, target, caller, expected
 ):
-    pods = [pod(1), pod(2), pod(3, public=((80, "tcp"), (81, "tcp")))]
+    public = (80, "tcp"), (81, "tcp")
+    pods = [pod(1), pod(2), pod(3, public=public), pod(4, public=public, init=SIDECAR)]
     found = plan(pods, ready, unready, target=target, selector={"app": "web"})
     assert dialed(found, caller) == expected
 

@@ -258,7 +258,12 @@ class EpollIO:
         if not 0 <= address.port <= MAX_PORT:  # a registration may have any number
             raise OSError(errno.EADDRNOTAVAIL, f"invalid port {address.port}")
         target = self._names.address_of(address.host, self.now), address.port
-        return sockets.connect(target, source or address.source, new_socket=self._new_socket)
+        return sockets.connect(
+            target,
+            source or address.source,
+            is_marked=address.is_marked,
+            new_socket=self._new_socket,
+        )
 
     def peer(self, one: Socket) -> Address:
         """The peer's address; its host is empty for a Unix socket, or if the peer is gone."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, TypeAlias, override
 
 from lictor.connect import keepalive
+from lictor.connect.firewall.sources import MESH_SEGMENT_SIZE
 from lictor.connect.proxycfg.snapshot import Address
 
 BACKLOG: Final = 4096
@@ -99,7 +100,11 @@ def bound(
 
 
 def connect(
-    target: tuple[str, int] | str, source: str = "", *, new_socket: NewSocket = socket.socket
+    target: tuple[str, int] | str,
+    source: str = "",
+    *,
+    is_marked: bool = False,
+    new_socket: NewSocket = socket.socket,
 ) -> tuple[socket.socket, bool]:
     """Start connecting to an IP address or a Unix socket; also return whether that is done."""
     one = (
@@ -108,6 +113,8 @@ def connect(
     with _closed_on_error(one):
         if not isinstance(target, str):
             tune(one, target[0])
+        if is_marked:
+            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MESH_SEGMENT_SIZE)
         if source:
             one.setsockopt(socket.SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             one.bind((source, 0))

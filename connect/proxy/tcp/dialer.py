@@ -103,7 +103,8 @@ class Dialer:
 
     def start(self) -> None:
         """Start connecting."""
-        address = Address(host=self._endpoint.host, port=self._endpoint.port)
+        endpoint = self._endpoint
+        address = Address(host=endpoint.host, port=endpoint.port, is_marked=endpoint.is_marked)
         self._plain = PlainDialer(self._io, address, self._connected, self._unreachable)
         self._plain.start()
 

@@ -13,6 +13,7 @@ from lictor.connect.discovery.chain import Node, heaviest
 from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
+from lictor.connect.firewall.sources import MESH_SEGMENT_SIZE
 from lictor.connect.proxycfg.neighbors import is_routed
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
 from lictor.connect.xds.resource import (
@@ -63,6 +64,12 @@ KEEPALIVE: Final[JSON] = {
         }
     }
 }
+MARKED_CALLS: Final[JSON] = {
+    "upstream_bind_config": {
+        "socket_options": [{"level": 6, "name": 2, "int_value": MESH_SEGMENT_SIZE}]
+    }
+}
+"""The numbers are Linux's ``IPPROTO_TCP`` and ``TCP_MAXSEG``."""
 HTTP_OPTIONS: Final[JSON] = {"idle_timeout": "60s", "max_response_headers_kb": 64}
 """An idle connection is closed before the sidecar at its other end would close it."""
 
@@ -262,13 +269,16 @@ class _Discovered:
     identities: tuple[str, ...]
     by_name: tuple[Endpoint, ...]
     """All of them, if one has a host name: EDS can only carry IP addresses."""
+    is_marked: bool
+    """Whether one needs marked calls. Envoy sets a socket's options for a whole cluster."""
 
     @classmethod
     def of(cls, cluster: Cluster) -> _Discovered:
         identities = {cluster.identity} if cluster.identity else None
         identities = identities or {each.identity for each in cluster.endpoints}
         named = len(with_ip(cluster.endpoints)) < len(cluster.endpoints)
-        return cls(tuple(sorted(identities)), cluster.endpoints if named else ())
+        is_marked = any(endpoint.is_marked for endpoint in cluster.endpoints)
+        return cls(tuple(sorted(identities)), cluster.endpoints if named else (), is_marked)
 
 
 def upstream_parts(context: Context, upstream: Upstream) -> Iterator[Part]:
@@ -325,6 +335,7 @@ def _upstream_clusters(
             config |= _dns() | {"eds_cluster_config": None}
             config["load_assignment"] = assignment(name, found.by_name)
         config |= load_balancing(upstream.balance, balancer_of(upstream, target))
+        config |= MARKED_CALLS if found.is_marked else {}
         if upstream.part == OTHER_PORTS:
             config = original_destination(name) | {"connect_timeout": config["connect_timeout"]}
         elif upstream.part and upstream.chain:  # calls to the declared port count for the service

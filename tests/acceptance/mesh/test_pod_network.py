@@ -1,20 +1,25 @@
 """A node's proxy and its pods, with real processes and rules. tests/kube has real pods."""
 
 import http.client
+import select
+import socket
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import trustme
+from dnslib import DNSRecord
 from support.pod_node import PodNode, ProxyPod
 from support.pods import plan, pod
 from support.polling import SECONDS, wait_for, wait_for_more
 from support.tls_contexts import server_context
 
+from lictor.connect.proxy.io import sockets
 from lictor.connect.units.model import PROBE_PORT, PodSettings, Probe
 from lictor.sync.pods.main import can_replace_predecessor
 
@@ -48,6 +53,8 @@ PODS = [
     ),
     pod(2, "client", port=0, is_job=True),
 ]
+FRONT = pod(1, "front", port=PUBLIC, public=((PUBLIC, "tcp"),))
+NAME_SERVER = "10.96.0.10", 53
 SERVED = 200, b"secret"
 
 
@@ -127,12 +134,62 @@ def start_programs(stack, sandbox):
         stack.callback(server.shutdown)
 
 
-@pytest.fixture
-def node():
+@contextmanager
+def running_node(pods, target):
     with ExitStack() as stack:
-        yield (started := PodNode(stack, plan(PODS, [1], target=DECLARED)))
+        yield (started := PodNode(stack, plan(pods, [1], target=target)))
         print(log := started.log())
     assert "Traceback" not in log
+
+
+@pytest.fixture
+def node():
+    with running_node(PODS, DECLARED) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def front():
+    """A node, its pod whose declared port is public, a pod that calls it, and an outsider."""
+    with running_node([FRONT, PODS[1]], PUBLIC) as node:
+        callee, *callers = map(node.sandbox, (1, 2, 3))
+        start_programs(node.stack, callee)
+        for each in (FRONT, PODS[1]):
+            node.confirm(each)
+        proxy = ProxyPod(node, "only")
+        wait_for("the proxy", lambda: proxy.status.serving == {"1", "2"})
+        yield node, *callers
+
+
+def test_a_public_port_leads_only_a_marked_call_to_the_proxy(front):
+    _, client, outsider = front
+    assert get(client, *SERVICE) == get(outsider, POD, PUBLIC) == SERVED
+
+    new_socket = partial(outsider.inside, socket.socket)
+    with sockets.connect((POD, PUBLIC), is_marked=True, new_socket=new_socket)[0] as marked:
+        marked.settimeout(SECONDS)
+        marked.sendall(b"GET /200 HTTP/1.0\r\n\r\n")
+        with suppress(ConnectionResetError):
+            assert not marked.recv(99).startswith(b"HTTP")
+
+
+def test_a_query_is_answered_from_the_port_that_the_proxy_has_just_used(front):
+    node, client, _ = front
+    node.outside.run(f"ip address add {NAME_SERVER[0]}/32 dev br0")
+    udp = socket.socket, socket.AF_INET, socket.SOCK_DGRAM
+    with node.outside(*udp) as server, client.inside(*udp) as first, client.inside(*udp) as second:
+        for each in (server, first, second):
+            each.settimeout(SECONDS)
+        server.bind(NAME_SERVER)
+        first.sendto(DNSRecord.question("example.test").pack(), NAME_SERVER)
+        query, proxys_address = server.recvfrom(999)
+        server.sendto(query, proxys_address)
+        assert first.recv(999) == query
+
+        second.bind(proxys_address)
+        second.sendto(DNSRecord.question("front--shop.service.consul").pack(), NAME_SERVER)
+        assert select.select([second, server], [], [], SECONDS)[0] == [second]
+        assert DNSRecord.parse(second.recv(999)).rr
 
 
 def test_a_pod_is_closed_but_for_its_public_port_and_its_probes(node):

@@ -71,7 +71,9 @@ def resources(given):
     return {(it.type_url, it.name): it for it in built if isinstance(it, Definition)}
 
 
-def api(protocol, running=(1, 2), healthy=(1, 2), balancer=None, name="api", ports=(9000,)):
+def api(
+    protocol, running=(1, 2), healthy=(1, 2), balancer=None, name="api", ports=(9000,), marked=()
+):
     """The upstreams for a service that has had containers at 10.0.0.1 and 10.0.0.2."""
     sni = SNI.replace("api", name)
     resolver = ChainResolver(target="t", connect_timeout="5s", default=True)
@@ -114,7 +116,7 @@ def api(protocol, running=(1, 2), healthy=(1, 2), balancer=None, name="api", por
         for it in running
     )
     known = tuple(Address(host=f"10.0.0.{it}", port=80) for it in sorted({1, 2, *running}))
-    neighbors = Neighbors({name: known}, containers={name: containers})
+    neighbors = Neighbors({name: known}, containers={name: containers}, marked=marked)
     return tuple(neighbors.applied(whole, ServiceIdentity(DOMAIN, "dc1", "db"), "db"))
 
 
@@ -166,6 +168,13 @@ def test_an_address_leads_to_its_container_and_a_virtual_one_to_all(protocol):
     assert first_choices(found, "240.0.0.1", 80) == {"10.0.0.1:21000", "10.0.0.2:21000"}
     assert first_choices(found, "240.0.0.1", 9000) == {"10.0.0.1:9000", "10.0.0.2:9000"}
     assert cluster_for(found, "10.0.0.1", 80)["alt_stat_name"] == SNI
+
+
+@pytest.mark.parametrize(("marked", "sizes"), [((), []), (("9",), []), (("2",), [1193])])
+def test_calls_are_marked_if_an_endpoint_has_a_public_port(protocol, marked, sizes):
+    found = resources(parts(upstreams=api(protocol, marked=marked)))
+    bound = cluster_for(found, "240.0.0.1", 80).get("upstream_bind_config", {})
+    assert [option["int_value"] for option in bound.get("socket_options", ())] == sizes
 
 
 @pytest.mark.parametrize("only_mesh", [False, True])

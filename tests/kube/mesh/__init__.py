@@ -17,6 +17,7 @@ class MeshStory(Story):
         access.deny,
         access.allow,
         access.network_policy,
+        access.policy_for_public_port,
         access.call_host,
         routing.canary,
         routing.rollout,

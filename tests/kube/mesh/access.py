@@ -76,6 +76,21 @@ def network_policy(story: Story) -> None:
     pods.remove(*objects)
 
 
+def policy_for_public_port(story: Story) -> None:
+    """The called pod is on another node, and its declared port is public."""
+    pods, annotations = shop.of(story), HTTP | {"lictor.public": "8000"}
+    front = manifests.pod("front", manifests.server(), annotations, on=SECOND)
+    objects, calls = (manifests.service("front"), front), [Call("front", 80, "http")]
+    with story.steps("a NetworkPolicy for a public port decides on the calls of the mesh"):
+        pods.start(*objects)
+        for admitted in shop.CALLERS:
+            with policy.admitting([pods.pod("front")], pods.pod(admitted), 8000):
+                pods.until_answered(admitted, calls, seconds=10)
+                outcome = pods.answered(pods.pod("api", FIRST).name, calls)
+                expect(outcome == [False], "no answer for a caller that the policy denies")
+    pods.remove(*objects)
+
+
 def call_host(story: Story) -> None:
     """A program on a host calls a pod, and a pod calls that program."""
     flags = "-name=billing", "-mesh", "-upstream=api--shop:9000", "-port=9001"

@@ -47,7 +47,7 @@ class _Backend(NamedTuple):
         return self.port in self.pod.public
 
     def for_table(self) -> Backend:
-        """The pod as others call it: at its proxy's port if the target port is public."""
+        """The pod as a sidecar calls it: at its proxy's port if the target port is public."""
         port = SIDECAR_PORT if self.is_public else self.port
         return Backend(self.pod.proxy_id, self.endpoint.addresses[0], port)
 
@@ -122,8 +122,8 @@ class Plan:
             addresses = tuple((POD_NETWORK, address.ip) for address in pod.status.addresses)
             found = mesh_labels.member(unit, unit.pod.exposed, addresses)
             self._by_host |= {host: found for _, host in addresses}
-            # the pod's own rules lead its declared port to its proxy, unless that port is public
-            is_direct = unit.port and unit.port not in found.public
+            # the pod's rules lead its declared port to its proxy, but a sidecar's know no mark
+            is_direct = unit.port and not (unit.port in found.public and has_sidecar(pod))
             routed_port = unit.port if is_direct else SIDECAR_PORT
             members[unit.container] = replace(found, port=0, routed_port=routed_port)
             self._instances[unit.name] += [pod] if unit.port else []
