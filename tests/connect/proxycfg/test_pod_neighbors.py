@@ -116,12 +116,23 @@ def test_a_failover_comes_before_the_pods_of_other_versions():
     assert set(first_choice(agent).values()) == {"db"}
 
 
-@pytest.mark.parametrize(("public", "expected"), [((), "2:80"), (((80, "tcp"),), "2:21000")])
-def test_a_routed_call_uses_the_port_of_an_unrouted_one(public, expected):
+@pytest.mark.parametrize("public", [(), ((80, "tcp"),)])
+def test_a_routed_call_uses_the_port_of_an_unrouted_one(public):
     pods = [pod(1, "api"), pod(2, "api", public=public)]
-    assert expected in first_choice(agent_of_pod(), pods)
+    assert "2:80" in first_choice(agent_of_pod(), pods)
     choose_version(agent := agent_of_pod(), listed(2))
-    assert first_choice(agent, pods) == {expected: API}
+    assert first_choice(agent, pods) == {"2:80": API}
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+def test_only_the_calls_to_a_public_port_are_marked(is_routed):
+    agent, pods = agent_of_pod(), [pod(1, "api"), pod(2, "api", public=((80, "tcp"),))]
+    if is_routed:
+        choose_version(agent, listed(1), listed(2))
+    upstreams = snapshot_after(agent, [SERVICE.host], pods).upstreams
+    clusters = [cluster for upstream in upstreams for cluster in upstream.clusters.values()]
+    marks = {(it.host, it.is_marked) for cluster in clusters for it in cluster.endpoints}
+    assert marks == {("10.0.0.1", False), ("10.0.0.2", True)}
 
 
 @pytest.mark.parametrize("is_routed", [False, True])
