@@ -24,6 +24,9 @@ CALLS = (
 )
 DENIED = (Call("marked", 80, "http"), Call("marked", 91, "tcp"))
 NAMES = {f"{app}--shop" for app in ("api", "kept", "envoy", "marked")}
+CPU_SHARE = {"resources": {"requests": {"cpu": "200m"}}}
+"""The nodes share one machine's cores. With only its own request of 10m, a sidecar would get too
+little time for the outsiders' calls while all of Lictor's new pods start."""
 
 
 def install_release(story: Story) -> None:
@@ -43,9 +46,9 @@ def inject(story: Story) -> None:
         service("api", type="NodePort"),
         *map(service, ("kept", "envoy", "marked")),
         *_replaced(),
-        deployment("kept", template("kept", manifests.server(), HTTP, on=SECOND)),
+        deployment("kept", template("kept", _server(), HTTP, on=SECOND)),
         _marked(),
-        manifests.pod("old", manifests.idle(), TCP, on=FIRST),
+        manifests.pod("old", manifests.idle() | CPU_SHARE, TCP, on=FIRST),
     ]
     with story.steps("pods with sidecars, and a deny"):
         pods.create(PRIVILEGED)
@@ -96,7 +99,7 @@ def _replace_marked(story: Story, pods: Namespace) -> None:
     with story.steps("a workload with the annotation only on itself is refused"):
         expect(pods.refuses(_marked()), "a refusal")
     with story.steps("with the annotation on its template, its name and its deny stay"):
-        pods.apply(deployment("marked", template("marked", manifests.server(), HTTP)))
+        pods.apply(deployment("marked", template("marked", _server(), HTTP)))
         pods.wait(until_gone=True)
         _expect_names(story)
         for caller in ("old", "new"):
@@ -114,16 +117,20 @@ def _expect_names(story: Story) -> None:
     story.until("the names", names, lambda it: it - callers == NAMES, seconds=30)
 
 
+def _server(protocol: str = "http") -> Manifest:
+    return manifests.server(protocol, **CPU_SHARE)
+
+
 def _replaced() -> list[Manifest]:
     return [
-        deployment("api", template("api", manifests.server(), HTTP), 2),
-        deployment("envoy", template("envoy", manifests.server("http2"), HTTP2)),
+        deployment("api", template("api", _server(), HTTP), 2),
+        deployment("envoy", template("envoy", _server("http2"), HTTP2)),
     ]
 
 
 def _marked() -> Manifest:
     """A Deployment with the annotation on itself, which Kubernetes does not copy to its pods."""
-    marked = deployment("marked", template("marked", manifests.server()))
+    marked = deployment("marked", template("marked", _server()))
     marked["metadata"]["annotations"] = HTTP
     return marked
 
