@@ -83,13 +83,14 @@ async def test_the_streams_of_one_token_do_not_delay_other_requests(served, read
     token = put("/v1/acl/token", {"Policies": [{"Name": "p"}]})["SecretID"]
 
     def longest_wait():
-        longest = 0.0
+        """The agent's CPU seconds during the slowest request, and during all of them."""
+        longest, began = 0.0, agent.cpu_time()
         for _ in range(400):
             before = agent.cpu_time()
             assert agent.request("GET", "/v1/status/leader").status == 200
             longest = max(longest, agent.cpu_time() - before)
             time.sleep(0.02)
-        return longest
+        return longest, agent.cpu_time() - began
 
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         warm = DeltaClient(channel, "app", token, lictor_proxyless="1")
@@ -99,8 +100,7 @@ async def test_the_streams_of_one_token_do_not_delay_other_requests(served, read
         for at, client in enumerate(clients):
             names = [f"s-{at}-{number}" for number in range(256)]
             await client.send(LISTENER, resource_names_subscribe=names)
-        longest = await waiting
-        print("longest wait in CPU seconds:", longest)
-        assert longest < 0.25
+        longest, total = await waiting
+        assert longest < total / 10
         await eventually(lambda: sum(client.call.done() for client in clients) >= 60 - 31)
         assert sum(client.call.done() for client in clients) == 60 - 31
