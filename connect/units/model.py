@@ -47,7 +47,8 @@ class Probe(Struct, frozen=True, omit_defaults=True):
     port: int
     check: str
     timeout: float
-    headers: dict[str, str] = field(default_factory=dict)
+    headers: tuple[tuple[str, str], ...] = ()
+    """Names, in title case, and values. A name may repeat."""
     has_tls: bool = False
 
 

@@ -11,7 +11,6 @@ from typing import Final
 
 _CALL_FAILED: Final = re.compile(r"Connect call failed \('([^']+)', (\d+)")
 _PORTS: Final = range(65536)
-_NO_HOST: Final = re.compile(r"(?i)^https?://(?=:\d)")
 
 LOCAL: Final = "localhost"
 """The host of an address without one, such as ``:8080``. Source: Go's ``net.Dial``."""
@@ -33,11 +32,6 @@ def host_port(address: str) -> tuple[str, int]:
     if int(port) not in _PORTS:
         raise ValueError(f'the port of "{address}" is above 65535')
     return host.removeprefix("[").removesuffix("]"), int(port)
-
-
-def with_default_host(url: str) -> str:
-    """``url`` with the default host if it has only a port."""
-    return _NO_HOST.sub(rf"\g<0>{LOCAL}", url)
 
 
 def dial_failed(host: str, port: int, error: OSError, network: str = "tcp") -> str:

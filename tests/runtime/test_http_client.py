@@ -59,11 +59,10 @@ async def test_the_timeout_covers_the_body(fetch):
     assert isinstance(failure.value.__cause__, TimeoutError)
 
 
-async def test_redirects_and_decompression_are_off_by_default(fetch):
+async def test_redirects_are_off_by_default_and_nothing_is_decompressed(fetch):
     assert await fetch("/moved", data=b"a") == b"moved"
-    assert await fetch("/moved", data=b"a", redirects="all") == b"None a"
+    assert await fetch("/moved", data=b"a", redirects="no downgrade") == b"None a"
     assert await fetch("/gzip") == ZIPPED
-    assert await fetch("/gzip", decompress=True) == b"text"
 
 
 async def test_a_json_body_has_its_content_type(fetch):

@@ -19,7 +19,11 @@ PROBES = {
             "path": "/up?x=$(HOME)",
             "port": "http",
             "scheme": "HTTPS",
-            "httpHeaders": [{"name": "host", "value": "a"}],
+            "httpHeaders": [
+                {"name": "host", "value": "a"},
+                {"name": "x-a", "value": "1"},
+                {"name": "X-A", "value": "2"},
+            ],
         },
         "timeoutSeconds": 4,
     },
@@ -87,7 +91,7 @@ def test_the_annotation_overrides_the_namespaces_label(label):
 def test_probes_lead_to_the_relay_which_knows_the_originals():
     result = admitted(pod(container=PROBES))
     assert settings(result).pod.probes == (
-        Probe(80, "/up?x=$(HOME)", 4, {"Host": "a"}, has_tls=True),
+        Probe(80, "/up?x=$(HOME)", 4, (("Host", "a"), ("X-A", "1"), ("X-A", "2")), has_tls=True),
         Probe(81, "tcp", 1),
     )
     (app,) = result["spec"]["containers"]

@@ -12,7 +12,7 @@ from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Network
-from lictor.runtime.tls_context import client_context
+from lictor.runtime.probe.client import WITHOUT_TLS, probe_context
 
 from .result import CheckResult, ProbeFailed
 
@@ -43,11 +43,11 @@ class CheckTLS(NamedTuple):
     """
 
 
-SYSTEM_TLS: Final = CheckTLS(client_context)
+SYSTEM_TLS: Final = CheckTLS(probe_context)
 """The system's CAs, and no client certificate."""
 
 
-def failed(error: ProbeFailed, prefix: str = "") -> CheckResult:
+def failed(error: Exception, prefix: str = "") -> CheckResult:
     """The result of a probe that may have used TLS."""
     cause: BaseException | None = error
     while cause is not None and getattr(cause, "verify_code", None) not in WRONG_NAME:
@@ -70,7 +70,7 @@ def tls_failed(error: ssl.SSLError) -> str:
         if error.verify_code in WRONG_NAME:
             return f"TLS: {error.verify_message.rstrip('.')}"
     if error.reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"}:
-        return "TLS: the server answered without TLS"
+        return WITHOUT_TLS
     return f"TLS: {(error.reason or str(error)).lower().replace('_', ' ')}"
 
 

@@ -1,4 +1,4 @@
-"""The production probers. Commands run as child processes; the HTTP clients load on first use."""
+"""The production probers. Commands run as child processes; Docker's client loads on first use."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from typing import Final, override
 
 from lictor.runtime.imports import preload
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.probe.client import fetch
 from lictor.runtime.supervision import Supervision
 
 from .dial import SYSTEM_TLS, CheckTLS
-from .http import HTTPRequest, HTTPResponse
 from .result import ProbeFailed, Tail
 from .runner import Probers
 from .script import CommandResult
@@ -26,24 +26,11 @@ REAP_TIMEOUT: Final = 5.0
 def real_probers(clock: Clock, tls: CheckTLS = SYSTEM_TLS) -> Probers:
     """The probers of a running agent. Docker checks honour ``DOCKER_HOST``."""
     return Probers(
-        http=_LazyHTTP(tls),
+        http=fetch,
         scripts=RealScripts(clock),
         containers=_LazyContainers(os.environ.get("DOCKER_HOST", "")),
         tls=tls,
     )
-
-
-class _LazyHTTP:
-    """Loads aiohttp at the first HTTP check."""
-
-    def __init__(self, tls: CheckTLS) -> None:
-        self._tls = tls
-
-    async def request(self, request: HTTPRequest) -> HTTPResponse:
-        await preload("aiohttp")
-        from .http_client import RealHTTP
-
-        return await RealHTTP(self._tls).request(request)
 
 
 class _LazyContainers:

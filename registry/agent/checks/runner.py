@@ -1,12 +1,16 @@
-"""Runs active checks: one task each, started at a random point of its interval, without drift."""
+"""Runs active checks: each at once, and then at a random point of its interval, without drift.
+
+Checks start in small batches, and pause while the event loop is late, so the API and DNS go first.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from math import ceil
+from functools import partial
+from math import floor, inf
 from typing import Final
 
 import msgspec
@@ -20,11 +24,11 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet
 
 from . import docker, http, os_service, script
-from .dial import SYSTEM_TLS, CheckTLS
+from .dial import SYSTEM_TLS, CheckTLS, timeout_of
 from .docker import ContainerProber
-from .http import HTTPProber
 from .remote_alias import follow_remote
 from .result import CheckResult
+from .schedule import Schedule
 from .script import ScriptProber
 from .tcp import probe_tcp, probe_udp
 
@@ -42,12 +46,25 @@ MAX_COMMANDS: Final = 32
 COMMAND_SLOT_TIMEOUT: Final = 1.0
 """Seconds after which a command releases its slot, so that a hung one delays no others."""
 
+BATCH_PAUSE: Final = 0.01
+MAX_BATCH_PAUSE: Final = 0.25
+"""Seconds between two batches. The pause grows by the time that the event loop was late."""
+
+LAG_INTERVAL: Final = 0.1
+"""Seconds between two measurements of the event loop's lag, while a probe runs."""
+
+LAG_SHARE: Final = 0.1
+"""A probe needs up to ten turns of the loop, so a lag of this share of its timeout can fail it."""
+
+MAX_ATTEMPTS: Final = 3
+"""Limit on the probes of one run. Each has twice the timeout of the one before."""
+
 
 @dataclass(frozen=True, slots=True)
 class Probers:
     """The I/O dependencies of checks, besides the runtime's network."""
 
-    http: HTTPProber
+    http: http.Fetch
     scripts: ScriptProber
     containers: ContainerProber
     tls: CheckTLS = SYSTEM_TLS
@@ -89,7 +106,8 @@ def _for_name(run: Run, name: str) -> Run:
 
 @_with_server_names
 async def _run_http(run: Run) -> CheckResult:
-    return await http.probe(run.probers.http, run.rules, keep=run.keep)
+    request = http.request_of(run.rules, run.probers.tls, keep=run.keep)
+    return await http.probe(run.probers.http, run.runtime, request)
 
 
 @_with_server_names
@@ -143,6 +161,27 @@ COMMANDS: Final = frozenset({"script", "os_service"})
 """The types that start a local process."""
 
 
+@dataclass(slots=True, eq=False)
+class _Check:
+    """A check that the runner has started."""
+
+    id: str
+    kind: str
+    rules: CheckRules
+    due: float = inf
+    """The instant of its next regular run."""
+    task: asyncio.Task[None] | None = None
+    """The run in progress."""
+    status: str = ""
+    """The last result; empty before the first."""
+    lag: float = 0.0
+    """The longest lag of the event loop during its probe."""
+
+    @property
+    def interval(self) -> float:
+        return max(self.rules.interval / NANOSECONDS, MIN_INTERVAL)
+
+
 class Runner:
     """The running checks of one agent."""
 
@@ -170,70 +209,67 @@ class Runner:
         self._output_max_size = output_max_size
         self._network_slots = asyncio.Semaphore(MAX_CONCURRENT)
         self._command_slots = asyncio.Semaphore(MAX_COMMANDS)
-        self._tasks: dict[str, tuple[CheckRules, asyncio.Task[None]]] = {}
-        self._turns = TaskSet()
+        self._checks: dict[str, _Check] = {}
+        self._running: set[_Check] = set()
+        self._schedule = Schedule()
+        self._rescheduled = asyncio.Event()
+        self._has_first_result = asyncio.Event()
+        self._dispatcher: asyncio.Task[None] | None = None
+        self._wakes_at = inf
+        self._tasks = TaskSet()
 
     def start(self, check_id: str, kind: str, rules: CheckRules) -> None:
-        """Start a check; no effect if it already runs with the same rules."""
-        running = self._tasks.get(check_id)
-        if running is not None and running[0] == rules and not running[1].done():
+        """Start a check. With the same rules it goes on, and runs at once only if it fails."""
+        check = self._checks.get(check_id)
+        if check is not None and check.rules == rules and not (check.task and check.task.done()):
+            if check.status == CRITICAL and check_id in self._schedule:
+                self._expedite(check, check.due)
             return
         self.stop(check_id)
+        check = _Check(check_id, kind, rules)
         if kind in RUN:
-            work = self._repeat(check_id, kind, rules)
+            check.due = self._runtime.clock.now() + self._runtime.rng.uniform(0, check.interval)
+            self._expedite(check, check.due)
         elif kind == "alias" and rules.alias_node:
-            work = follow_remote(
-                self._registry,
-                self._runtime.clock,
-                check_id,
-                rules,
-                lambda verdict: self._report(check_id, verdict),
-            )
+            report = partial(self._report, check_id)
+            work = follow_remote(self._registry, self._runtime.clock, check_id, rules, report)
+            check.task = self._tasks.start(work, name=f"check {check_id}")
         else:
             return
-        task = asyncio.get_running_loop().create_task(work, name=f"check {check_id}")
-        self._tasks[check_id] = (rules, task)
+        self._checks[check_id] = check
 
-    async def run_now(self, kinds: Mapping[str, str], *, timeout: float) -> None:
-        """Run checks once, outside their schedule; ``kinds`` has the type of each, by ID.
-
-        Those that take longer than ``timeout`` are abandoned.
-        """
-        clock, done = self._runtime.clock, asyncio.Event()
-        waiting = {each for each, kind in kinds.items() if kind in RUN and each in self._tasks}
-
-        async def once(check_id: str, running: tuple[CheckRules, asyncio.Task[None]]) -> None:
-            kind, rules = kinds[check_id], self._routed(check_id, running[0])
-            run = Run(self._runtime, self._probers, rules, self.limit(rules))
-            async with self._command_slot() if kind in COMMANDS else self._network_slot():
-                verdict = await self._probe(check_id, kind, run)
-            if self._tasks.get(check_id) is running:
-                self._report(check_id, verdict)
-            waiting.discard(check_id)
-            if not waiting:
-                done.set()
-
-        if not waiting:
-            return
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(once(each, self._tasks[each])) for each in sorted(waiting)]
-            await clock.wait(done, until=clock.now() + timeout)
-            for task in tasks:
-                task.cancel()
+    async def run_now(self, check_ids: Iterable[str], *, timeout: float) -> None:
+        """Have these checks go before other new ones, and wait for their first results."""
+        clock = self._runtime.clock
+        until = clock.now() + timeout
+        checks = [self._checks[each] for each in check_ids if each in self._checks]
+        for check in checks:
+            if not check.status and check.id in self._schedule:
+                self._expedite(check, clock.now())
+        for check in checks:
+            while check.kind in RUN and not check.status and self._checks.get(check.id) is check:
+                self._has_first_result.clear()
+                if not await clock.wait(self._has_first_result, until=until):
+                    return
 
     def stop(self, check_id: str) -> None:
         """Stop a check, if it is running."""
-        running = self._tasks.pop(check_id, None)
-        if running is not None:
-            running[1].cancel()
+        check = self._checks.pop(check_id, None)
+        if check is not None:
+            self._schedule.remove(check_id)
+            self._running.discard(check)
+            self._has_first_result.set()  # nobody need wait for it any longer
+            if check.task is not None:
+                check.task.cancel()
 
     async def close(self) -> None:
         """Stop all, and wait until their processes and connections are gone."""
-        tasks = [task for _, task in self._tasks.values()]
-        self._tasks.clear()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, *self._turns, return_exceptions=True)
+        for check_id in [*self._checks]:
+            self.stop(check_id)
+        if self._dispatcher is not None:
+            self._dispatcher.cancel()
+            self._dispatcher = None
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def limit(self, rules: CheckRules) -> int:
         """Maximum bytes of a check's output."""
@@ -241,32 +277,85 @@ class Runner:
             return rules.output_max_size
         return self._output_max_size
 
-    async def _repeat(self, check_id: str, kind: str, rules: CheckRules) -> None:
-        clock = self._runtime.clock
-        interval = max(rules.interval / NANOSECONDS, MIN_INTERVAL)
-        turn = self._command_slot if kind in COMMANDS else self._network_slot
-        due = clock.now() + self._runtime.rng.uniform(0, interval)
-        while True:
-            await clock.sleep(max(due - clock.now(), 0))
-            run = Run(
-                self._runtime, self._probers, self._routed(check_id, rules), self.limit(rules)
-            )
-            async with turn():
-                verdict = await self._probe(check_id, kind, run)
-            self._report(check_id, verdict)
-            missed = max((clock.now() - due) / interval, 0)
-            due += interval * max(ceil(missed), 1)
+    def _expedite(self, check: _Check, latest: float) -> None:
+        self._schedule.put(check.id, latest, is_new=True)
+        self._rescheduled.set()
+        if self._dispatcher is None:
+            self._dispatcher = self._tasks.start(self._dispatch(), name="checks")
 
-    def _network_slot(self) -> AbstractAsyncContextManager[None]:
-        """One of the :data:`MAX_CONCURRENT` slots."""
-        return self._network_slots
+    async def _dispatch(self) -> None:
+        clock = self._runtime.clock
+        while True:
+            self._rescheduled.clear()
+            batch = [self._checks[each] for each in self._schedule.take(clock.now())]
+            for check in batch:
+                self._running.add(check)
+                check.task = self._tasks.start(self._run(check), name=f"check {check.id}")
+            if batch:
+                lag = await self._pause(BATCH_PAUSE)
+                if lag > BATCH_PAUSE / 2:
+                    await self._pause(min(lag, MAX_BATCH_PAUSE))
+                continue
+            # a run that ends puts its check back, which the next measurement finds
+            measure_at = clock.now() + LAG_INTERVAL if self._running else inf
+            self._wakes_at = min(self._schedule.next_time(), measure_at)
+            until = self._wakes_at if self._wakes_at < inf else None
+            await clock.wait(self._rescheduled, until=until)
+            self._measure_lag()
+
+    async def _pause(self, duration: float) -> float:
+        """Sleep, and return by how much that took too long."""
+        self._wakes_at = self._runtime.clock.now() + duration
+        await self._runtime.clock.sleep(duration)
+        return self._measure_lag()
+
+    def _measure_lag(self) -> float:
+        lag = self._runtime.clock.now() - self._wakes_at
+        if lag > BATCH_PAUSE:
+            for check in self._running:
+                check.lag = max(check.lag, lag)
+        return lag
+
+    async def _run(self, check: _Check) -> None:
+        try:
+            async with self._command_slot() if check.kind in COMMANDS else self._network_slots:
+                result = await self._probe_in_time(check)
+            if not check.status:
+                self._has_first_result.set()
+            check.status = result.status
+        finally:
+            self._running.discard(check)
+        overdue = self._runtime.clock.now() - check.due
+        if overdue >= 0:
+            check.due += check.interval * (floor(overdue / check.interval) + 1)
+        check.task = None
+        self._schedule.put(check.id, check.due)
+        self._report(check.id, result)
+
+    async def _probe_in_time(self, check: _Check) -> CheckResult:
+        """Probe, and again if the check would turn critical because the agent was late."""
+        clock, rules = self._runtime.clock, self._routed(check.id, check.rules)
+        timeout = script.timeout_of(rules) if rules.command else timeout_of(rules)
+        for _ in range(MAX_ATTEMPTS):
+            began, check.lag = clock.now(), 0.0
+            run = Run(self._runtime, self._probers, rules, self.limit(rules))
+            result = await self._probe(check.id, check.kind, run)
+            if result.status != CRITICAL or check.status == CRITICAL:
+                break
+            now = clock.now()
+            lag = max(check.lag, now - self._wakes_at)
+            if now - began < timeout - BATCH_PAUSE or lag < timeout * LAG_SHARE:
+                break
+            timeout *= 2
+            rules = msgspec.structs.replace(rules, timeout=int(timeout * NANOSECONDS))
+        return result
 
     @asynccontextmanager
     async def _command_slot(self) -> AsyncIterator[None]:
         """One of the :data:`MAX_COMMANDS` slots, held for at most :data:`COMMAND_SLOT_TIMEOUT`."""
         await self._command_slots.acquire()
         ended = asyncio.Event()
-        self._turns.start(self._release_slot(ended), name="check turn")
+        self._tasks.start(self._release_slot(ended), name="check turn")
         try:
             yield
         finally:

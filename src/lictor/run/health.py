@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import closing
-from functools import partial
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from http import HTTPStatus
 from math import inf
-from ssl import SSLContext
 from typing import Final, NamedTuple, override
 
 import structlog
 
 from lictor.client.errors import AgentError
-from lictor.client.http.messages import Message, request_head
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.runtime.escaping import escape
 from lictor.runtime.imports import preload
-from lictor.runtime.interfaces import Clock, Network, Runtime
+from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.os_text import os_reason
+from lictor.runtime.probe.client import (
+    BRIEF_BODY_TIMEOUT,
+    NotConnected,
+    TimedOut,
+    fetch,
+    probe_context,
+)
+from lictor.runtime.probe.request import Headers, Request
+from lictor.runtime.system import SystemNetwork
 
 from .waiting import pause_after
 
@@ -31,6 +37,8 @@ QUIET_TIME: Final = 5.0
 """Seconds for which a starting program may fail its check without a log line."""
 MAX_EXCERPT: Final = 256
 """Bytes of a failing response that the output of the check shows."""
+MAX_BODY_BYTES: Final = 10 * 1024
+"""How much of a response's body to read. Source: the kubelet."""
 
 log = structlog.get_logger("run")
 
@@ -59,72 +67,78 @@ async def probe(
     check: str,
     *,
     timeout: float = PROBE_TIMEOUT,
-    headers: Mapping[str, str] | None = None,
-    tls: SSLContext | None = None,
+    headers: Headers = (("User-Agent", "lictor-run"),),
+    has_tls: bool = False,
 ) -> Result:
-    """Check the program at ``address``. ``check`` is the value of ``-check``."""
+    """Check the program at ``address``. ``check`` is the value of ``-check``.
+
+    As the kubelet does, it accepts any certificate, and counts a redirect as passing.
+    """
     if check == "none":
         return Result("passing", "The program is not checked")
     if check.startswith("grpc"):
-        return await _probe_grpc(runtime, address, check.partition(":")[2])
+        return await _probe_grpc(runtime, address, check.partition(":")[2], timeout)
+    if address.path:
+        runtime = replace(runtime, network=_UnixSocket(address.path), resolve=_no_lookup)
     what = f"TCP {address}" if check == "tcp" else f"GET {address}{check}"
     try:
-        async with runtime.clock.timeout(timeout):
-            status, body = await _exchange(runtime.network, address, check, headers or {}, tls)
-    except TimeoutError:
-        return Result("critical", f"{what}: no response in {timeout:g}s")
+        if check == "tcp":
+            async with runtime.clock.timeout(timeout):
+                transport, _ = await runtime.network.connect_stream(
+                    asyncio.Protocol, address.host, address.port, timeout=timeout
+                )
+            transport.close()
+            return Result("passing", f"{what}: connected")
+        scheme, host = "https" if has_tls else "http", "localhost" if address.path else address
+        request = Request(
+            url=f"{scheme}://{host}{check}",
+            timeout=timeout,
+            tls=lambda protocols: probe_context(verify=False, protocols=protocols),
+            headers=headers,
+            body_timeout=BRIEF_BODY_TIMEOUT,
+            max_body_bytes=MAX_BODY_BYTES,
+        )
+        response = await fetch(runtime, request)
     except OSError as error:
-        return Result("critical", f"{what}: {os_reason(error)}")
-    if status is None:
-        return Result("passing", f"{what}: connected")
-    if status < HTTPStatus.BAD_REQUEST:
+        cause = error.error if isinstance(error, NotConnected) else error
+        is_late = isinstance(cause, TimeoutError | TimedOut)
+        reason = f"no response in {timeout:g}s" if is_late else os_reason(cause)
+        return Result("critical", f"{what}: {reason}")
+    status = response.status
+    if HTTPStatus.OK <= status < HTTPStatus.BAD_REQUEST:
         return Result("passing", f"{what}: {status}")
     failing = "warning" if status == HTTPStatus.TOO_MANY_REQUESTS else "critical"
-    return Result(failing, f"{what}: {status}{excerpt(body)}")
+    return Result(failing, f"{what}: {status}{excerpt(response.body[:MAX_EXCERPT])}")
 
 
-async def _probe_grpc(runtime: Runtime, address: Address, service: str) -> Result:
+async def _probe_grpc(runtime: Runtime, address: Address, service: str, timeout: float) -> Result:
     await preload("lictor.registry.agent.checks.http2")
     from lictor.registry.agent.checks.http2 import probe_grpc
+    from lictor.registry.compat.durations import NANOSECONDS
     from lictor.registry.model.definitions import CheckRules
 
-    rules = CheckRules(grpc=f"{address}/{service}" if service else str(address))
+    target = f"{address}/{service}" if service else str(address)
+    rules = CheckRules(grpc=target, timeout=round(timeout * NANOSECONDS))
     result = await probe_grpc(runtime.network, runtime.clock, rules)
     return Result(result.status, result.output)
 
 
-class _Reading(asyncio.StreamReaderProtocol):
+class _UnixSocket(SystemNetwork):
+    """Makes every connection to the Unix socket at ``path``."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
     @override
-    def eof_received(self) -> None:
-        """Close too. To stay half open, as the base class does, draws a warning with TLS."""
-        super().eof_received()
+    async def connect_stream[ProtocolT: asyncio.BaseProtocol](
+        self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
+    ) -> tuple[asyncio.Transport, ProtocolT]:
+        async with asyncio.timeout(timeout):
+            return await asyncio.get_running_loop().create_unix_connection(factory, self._path)
 
 
-async def _exchange(
-    network: Network, address: Address, check: str, given: Mapping[str, str], tls: SSLContext | None
-) -> tuple[int | None, bytes]:
-    reader = asyncio.StreamReader()
-    new = partial(_Reading, reader)
-    if address.path:
-        writer, _ = await asyncio.get_running_loop().create_unix_connection(new, address.path)
-    else:
-        writer, protocol = await network.connect_stream(
-            new, address.host, address.port, timeout=PROBE_TIMEOUT
-        )
-        if tls is not None:  # a failure closes the connection
-            writer = await asyncio.get_running_loop().start_tls(writer, protocol, tls) or writer
-    with closing(writer), closing(Message()) as response:
-        if check == "tcp":
-            return None, b""
-        host = "localhost" if address.path else str(address)
-        headers = {"Host": host, "User-Agent": "lictor-run", "Connection": "close"}
-        writer.write(request_head("GET", check, {**headers, **given}))
-        start = b""
-        while not response.complete:
-            response.feed(await reader.read(65536))
-            start += response.body[: MAX_EXCERPT - len(start)]
-            response.body.clear()
-        return response.status, start
+async def _no_lookup(host: str) -> list[str]:
+    return [host]
 
 
 class Health:

@@ -37,13 +37,11 @@ async def open_response(
     *,
     timeout: float,
     tls: ssl.SSLContext | None,
-    redirects: Literal["none", "no downgrade", "all"] = "none",
+    redirects: Literal["none", "no downgrade"] = "none",
     headers: Iterable[tuple[str, str]] = (),
     json: object = None,
     data: bytes | None = None,
     server_name: str = "",
-    decompress: bool = False,
-    keep_alive: bool = True,
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Send a request on a connection of its own, and yield the response with its body unread.
 
@@ -57,8 +55,6 @@ async def open_response(
         json: a body to encode as JSON.
         data: a body to send as it is, without a default ``Content-Type``.
         server_name: the name to verify, if it is not the URL's host.
-        decompress: accept a compressed body. Without it, a limit on the body bounds the memory.
-        keep_alive: whether a redirect may reuse the connection.
 
     Raises:
         RequestFailed: also for an ``OSError`` or ``ValueError`` in the block that reads the body.
@@ -71,17 +67,15 @@ async def open_response(
     try:
         async with (
             aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(
-                    ssl=tls or True, force_close=not keep_alive, **CONNECTOR_OPTIONS.get({})
-                ),
+                connector=aiohttp.TCPConnector(ssl=tls or True, **CONNECTOR_OPTIONS.get({})),
                 timeout=aiohttp.ClientTimeout(total=timeout),
-                auto_decompress=decompress,
+                auto_decompress=False,  # so that a limit on the body bounds the memory
                 trace_configs=[trace] if redirects == "no downgrade" else None,
             ) as session,
             session.request(
                 method,
                 url,
-                headers=[*headers] if decompress else [("Accept-Encoding", "identity"), *headers],
+                headers=[("Accept-Encoding", "identity"), *headers],
                 json=json,
                 data=data or None,
                 skip_auto_headers=None if data is None else ("Content-Type",),

@@ -36,7 +36,7 @@ DECLARED, SECURE, PUBLIC, CLOSED, ECHO = 8000, 8443, 8080, 8090, 7
 PROBES = [
     (Probe(DECLARED, "/200", 30), 200),
     (Probe(DECLARED, "/500", 30), 503),
-    (Probe(DECLARED, "/500", 30, {"X-Status": "202"}), 200),
+    (Probe(DECLARED, "/500", 30, (("X-Status", "202"),)), 200),
     (Probe(SECURE, "/200", 30, has_tls=True), 200),
     (Probe(DECLARED, "/200", 30, has_tls=True), 503),
     (Probe(CLOSED, "tcp", 30), 200),

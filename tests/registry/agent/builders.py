@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from lictor.registry.agent.checks.http import HTTPResponse
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
+from lictor.runtime.probe.response import Response
 
 SECOND = 1_000_000_000
 
@@ -24,5 +24,5 @@ def ttl(seconds: float, **fields: Any) -> dict[str, Any]:
     return {"TTL": int(seconds * SECOND), **fields}
 
 
-def answer(status: int = 200, reason: str = "OK", body: bytes = b"hello") -> HTTPResponse:
-    return HTTPResponse(status=status, reason=reason, body=body)
+def answer(status: int = 200, reason: str = "OK", body: bytes = b"hello") -> Response:
+    return Response(status=status, reason=reason, body=body)

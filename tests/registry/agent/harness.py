@@ -12,13 +12,13 @@ from typing import Any
 from support.catalog import Log
 
 from lictor.registry.agent.agent import Agent
-from lictor.registry.agent.checks.result import ProbeFailed
 from lictor.registry.agent.checks.runner import Probers
 from lictor.registry.agent.identity import AgentIdentity
 from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.probe.request import NoResponse
 
 TURNS = 60
 """How often the loop turns before virtual time moves on: enough for any chain of wake-ups here."""
@@ -169,14 +169,14 @@ class ScriptedHTTP:
         self.requests: list[tuple[float, str]] = []
         self.clock: FakeClock | None = None
 
-    async def request(self, request: Any) -> Any:
+    async def __call__(self, runtime: Runtime, request: Any) -> Any:
         assert self.clock is not None
         self.requests.append((self.clock.now(), request.url))
         answer = self.answers.get(request.url)
         if callable(answer):
             return await answer(request)
         if answer is None:
-            raise ProbeFailed(f"HTTP GET {request.url}: connection refused")
+            raise NoResponse("connection refused")
         return answer
 
 

@@ -11,12 +11,12 @@ import msgspec
 import pytest
 from support.mentions import Mentions
 
-from lictor.registry.agent.checks.http import HTTPResponse
 from lictor.registry.agent.checks.runner import COMMAND_SLOT_TIMEOUT, MAX_COMMANDS
 from lictor.registry.agent.checks.script import CommandResult
 from lictor.registry.agent.identity import configured_identity
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.runtime.probe.response import Response
 
 from ..config_builders import config
 from .builders import SECOND, answer, check, service, ttl
@@ -93,7 +93,7 @@ async def test_an_http_check_runs_at_its_interval_without_drift():
         w.http.answers["http://web/"] = answer()
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(100)
-        times = [at for at, _ in w.http.requests]
+        times = [at for at, _ in w.http.requests[1:]]  # the first run is at once
         assert len(times) == 10
         assert {round(b - a, 6) for a, b in pairwise(times)} == {10.0}
         found = w.registry.checks()["c"]
@@ -104,14 +104,14 @@ async def test_an_http_check_runs_at_its_interval_without_drift():
 async def test_a_slow_check_keeps_its_rhythm_and_does_not_pile_up():
     async with AgentHarness() as w:
 
-        async def slow(request: Any) -> HTTPResponse:
+        async def slow(request: Any) -> Response:
             await w.clock.sleep(15)
             return answer()
 
         w.http.answers["http://web/"] = slow
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(100)
-        times = [at for at, _ in w.http.requests]
+        times = [at for at, _ in w.http.requests[1:]]  # the first run is at once
         assert {round(b - a, 6) for a, b in pairwise(times)} == {20.0}
 
 
@@ -122,21 +122,32 @@ async def test_registering_the_same_check_again_neither_restarts_nor_resets_it()
         for _ in range(12):
             await w.agent.register_check(definition)
             await w.clock.advance(5)
-        times = [at for at, _ in w.http.requests]
+        times = [at for at, _ in w.http.requests[1:]]  # the first run is at once
         assert {round(b - a, 6) for a, b in pairwise(times)} == {10.0}
         assert w.agent.checks()["c"].status == "passing"
+
+
+async def test_a_healthy_service_passes_at_once_also_when_it_registers_again_after_a_failure():
+    async with AgentHarness() as w:
+        definition = check(Name="c", HTTP="http://web/", Interval=1800 * SECOND)
+        for status, verdict in ((503, "critical"), (200, "passing")):
+            w.http.answers["http://web/"] = answer(status)
+            await w.agent.register_check(definition)
+            await w.clock.advance(0.5)
+            assert w.agent.checks()["c"].status == w.registry.checks()["c"].status == verdict
+        assert len(w.http.requests) == 2
 
 
 async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
     async with AgentHarness() as w:
 
-        async def broken(request: Any) -> HTTPResponse:
+        async def broken(request: Any) -> Response:
             raise KeyError("oops")
 
         w.http.answers["http://web/"] = broken
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(25)
-        assert len(w.http.requests) == 2
+        assert len(w.http.requests) == 3
         assert w.agent.checks()["c"].output == "internal error: 'oops'"
 
 
@@ -144,6 +155,7 @@ async def test_a_deregistered_check_runs_no_more():
     async with AgentHarness() as w:
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.agent.deregister_check("c")
+        w.http.requests.clear()
         await w.clock.advance(30)
         assert w.http.requests == []
         assert w.registry.checks() == {}

@@ -37,6 +37,7 @@ KEPT_FIELDS: Final = frozenset(
 )
 """What a TTL check takes over from the check that it replaces."""
 MAX_OUTPUT: Final = 4096
+FIRST_PAUSE: Final = 0.25
 
 log = structlog.get_logger("run")
 
@@ -58,15 +59,21 @@ class OwnCheck:
         self._failures = self._rules.failures_before_critical
 
     async def run(self, agent: AgentLink, runtime: Runtime, owned: set[int]) -> None:
-        """Probe and report until cancelled. ``owned`` gets the pids of scripts."""
+        """Probe and report until cancelled. ``owned`` gets the pids of scripts.
+
+        The program is still starting, so until the first success each pause is half of its age.
+        """
         clock, rules = runtime.clock, self._rules
         probers = replace(real_probers(clock), scripts=_Scripts(clock, self._variables, owned))
         probe, inputs = RUN[check_type(rules)], Run(runtime, probers, rules, MAX_OUTPUT)
         interval = max(rules.interval / NANOSECONDS, MIN_INTERVAL)
-        await clock.sleep(runtime.rng.uniform(0, interval))  # as the agent begins
+        started_at, has_passed = clock.now(), False
         while True:
             due = clock.now() + interval
             result = await probe(inputs)
+            has_passed = has_passed or result.status != CRITICAL
+            if not has_passed:
+                due = min(due, clock.now() + max((clock.now() - started_at) / 2, FIRST_PAUSE))
             if status := self._status(result):
                 await self._report(agent, status, result.output)
             await clock.sleep(max(due - clock.now(), 0))

@@ -11,7 +11,6 @@ import ctypes
 import os
 import re
 import socket
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -25,16 +24,25 @@ from lictor.connect.sidecar.admin import MISSING, TEXT, Response
 from lictor.connect.units.model import Probe, Unit
 from lictor.run.health import probe
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.probe.request import Headers
 from lictor.runtime.system import SystemNetwork
-from lictor.runtime.tls_context import new_context
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _NO_ADDRESS: Final = bytes(16)
 """A ``struct sockaddr`` of the family ``AF_UNSPEC``, which Python cannot express."""
+_DEFAULT_HEADERS: Final = {"User-Agent": "kube-probe/lictor", "Accept": "*/*"}
 _WITH_BODY: Final = re.compile(r"(?s)(: [0-9]{3}): .*")
 """A status with the start of its body, which may be private to the pod's namespace."""
 
 log = structlog.get_logger("probes")
+
+
+def _kubelet_headers(written: Headers) -> Headers:
+    """``written`` with the kubelet's default headers. An empty value removes such a header."""
+    names = {name for name, _ in written}
+    defaults = [header for header in _DEFAULT_HEADERS.items() if header[0] not in names]
+    kept = [(name, value) for name, value in written if value or name not in _DEFAULT_HEADERS]
+    return (*defaults, *kept)
 
 
 class _OneSocket(SystemNetwork):
@@ -91,14 +99,12 @@ class Probes:
         return HTTPStatus.OK if passes else HTTPStatus.SERVICE_UNAVAILABLE, TEXT, b""
 
     async def _passes(self, path: str, pod_probe: Probe, network: _OneSocket) -> bool:
-        # the kubelet accepts any certificate
-        tls = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=False) if pod_probe.has_tls else None
         at = Address(host=self._unit.address, port=pod_probe.port)
-        headers = {"User-Agent": "kube-probe/lictor", "Accept": "*/*"} | pod_probe.headers
+        headers, has_tls = _kubelet_headers(pod_probe.headers), pod_probe.has_tls
         runtime, timeout = replace(self._runtime, network=network), pod_probe.timeout
         try:
             result = await probe(
-                runtime, at, pod_probe.check, timeout=timeout, headers=headers, tls=tls
+                runtime, at, pod_probe.check, timeout=timeout, headers=headers, has_tls=has_tls
             )
         finally:
             network.hang_up()

@@ -71,8 +71,8 @@ def _original(kind: str, action: Object, port: int, earlier: dict[str, Probe]) -
         return earlier[path]
     if kind != "httpGet":
         return Probe(port, f"grpc:{action.get('service', '')}" if kind == "grpc" else "tcp", 0)
-    headers = {
-        header.get("name", "").title(): header.get("value", "")
+    headers = tuple(
+        (header.get("name", "").title(), header.get("value", ""))
         for header in action.get("httpHeaders", ())
-    }
+    )
     return Probe(port, path, 0, headers, has_tls=action.get("scheme") == "HTTPS")

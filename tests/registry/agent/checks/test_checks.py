@@ -8,21 +8,24 @@ import socket
 
 import pytest
 from support.mentions import Mentions
+from support.tls_contexts import server_context
 
-from lictor.registry.agent.checks.http import HTTPResponse, evaluate, probe, request_of
-from lictor.registry.agent.checks.http_client import RealHTTP
+from lictor.registry.agent.checks.dial import SYSTEM_TLS
+from lictor.registry.agent.checks.http import probe, request_of
 from lictor.registry.agent.checks.result import Tail, cut
 from lictor.registry.agent.checks.runner import RUN
 from lictor.registry.agent.checks.tcp import probe_tcp, probe_udp
 from lictor.registry.agent.validation import CHECK_TYPES
 from lictor.registry.compat.error_text import dial_failed, host_port
-from lictor.runtime.system import SystemClock, SystemNetwork
+from lictor.runtime.probe.client import fetch
+from lictor.runtime.system import SystemClock, SystemNetwork, system_runtime
 
 from .targets import MS, UNTRUSTED, UNUSED, Web, reply, rules, server_tls
 
 
 async def http(url, keep=4096, **fields):
-    return await probe(RealHTTP(), rules(HTTP=url, **fields), keep=keep)
+    request = request_of(rules(HTTP=url, **fields), SYSTEM_TLS, keep=keep)
+    return await probe(fetch, system_runtime(), request)
 
 
 @pytest.mark.parametrize(
@@ -244,7 +247,7 @@ def test_an_invalid_address_is_rejected(address):
 
 
 async def test_an_https_target_is_verified_unless_verification_is_skipped(authority):
-    async with Web(reply("200 OK"), tls=server_tls(authority, "web.test")) as web:
+    async with Web(reply("200 OK"), tls=server_context(authority, "web.test")) as web:
         url = web.url.replace("http", "https")
         assert (await http(url)).output == f"HTTP GET {url}: {UNTRUSTED}"
         found = await http(url, TLSSkipVerify=True, TLSServerName="web.test")
@@ -287,10 +290,9 @@ async def test_a_udp_check_passes_on_silence_and_fails_on_refusal():
     assert found.output.endswith("connection refused")
 
 
-def test_undecodable_bodies_are_shown():
-    request = request_of(rules(HTTP="u"), keep=9)
-    found = evaluate(request, HTTPResponse(status=200, reason="OK", body=b"\xff"))
-    assert found.output == "HTTP GET u: 200 OK Output: \ufffd"
+async def test_undecodable_bodies_are_shown():
+    async with Web(reply("200 OK", b"\xff")) as web:
+        assert (await http(web.url)).output.endswith("Output: \ufffd")
 
 
 def test_a_tail_keeps_the_last_bytes_of_any_chunks():
