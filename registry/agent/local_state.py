@@ -21,6 +21,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from lictor import phrases
+from lictor.connect.records import READY_CHECK
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import (
@@ -63,6 +64,12 @@ STALE_DEADLINE_SLACK: Final = 64
 MAX_ALIAS_OUTPUT: Final = 4096
 """Characters; aliases in a cycle would otherwise quote each other without end."""
 
+PROGRAM_OUTPUTS: Final = 4
+"""Failing outputs that a program's check publishes at once, when it is new or changes its status.
+
+``lictor run`` reports that its program or sidecar starts or stops before it has a cause to report.
+"""
+
 
 class LocalService(msgspec.Struct, frozen=True, kw_only=True):
     """A service instance of this agent."""
@@ -97,6 +104,8 @@ class LocalCheck:
         self.has_run = False
         self.last_output = ""
         """Of the last TTL update."""
+        self.prompt_outputs = PROGRAM_OUTPUTS if record.name == READY_CHECK else 1
+        """How many of its next failing outputs are not deferred."""
         self.critical_since: float | None = None
         self.ttl_at: float | None = None
         self.publish_at: float | None = None
@@ -203,6 +212,8 @@ class LocalState:
         if old is not None:
             check.has_run, check.last_output = old.has_run, old.last_output
             check.critical_since = old.critical_since
+            if old.rules == rules:  # otherwise the retained output is that of another probe
+                check.prompt_outputs = old.prompt_outputs
         self.checks[record.check_id] = check
         self.quota.put(("check", record.check_id), token, size_of_check(record, rules, token))
         self._by_service.setdefault(record.service_id, {})[record.check_id] = None
@@ -319,7 +330,12 @@ class LocalState:
         check.record = msgspec.structs.replace(before, status=status, output=output)
         self._note_health(check, now)
         # a new check is critical already, so its first failure changes only the output
-        gives_cause = status == CRITICAL and bool(output) and not check.published.output
+        is_failure = status != PASSING and bool(output)
+        gives_cause = is_failure and (check.prompt_outputs > 0 or not check.published.output)
+        if status != before.status:
+            check.prompt_outputs = PROGRAM_OUTPUTS if before.name == READY_CHECK else 0
+        elif gives_cause:
+            check.prompt_outputs = max(check.prompt_outputs - 1, 0)
         if before.type == "alias" and status != PASSING:
             gives_cause |= alias.cause(output) != alias.cause(check.published.output)
         published = status != before.status or gives_cause or self.output_deferral <= 0
@@ -406,6 +422,7 @@ class LocalState:
             if at == check.ttl_at:
                 check.ttl_at = None
                 events += self._set(check, CRITICAL, _expired(check.last_output), now)
+                check.prompt_outputs = max(check.prompt_outputs, 1)  # the expiry names no cause
             if at == check.publish_at:
                 check.published, check.publish_at = check.record, None
                 events.append(CheckUpdated(check_id, published=True))

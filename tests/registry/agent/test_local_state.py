@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from support.mentions import Mentions
 
+from lictor.connect.records import READY_CHECK
 from lictor.registry.agent.definitions import health_check, node_service
 from lictor.registry.agent.events import CheckUpdated, ServiceCriticalTimeout
 from lictor.registry.agent.local_state import LocalService, LocalState, aggregate
@@ -297,6 +298,40 @@ def test_discarded_output_shows_nowhere():
     assert local.renew("c", "passing", "secret", now=0.0) == [CheckUpdated("c", published=True)]
     assert output(local, "c") == ""
     assert local.renew("c", "passing", "other", now=0.0) == []
+
+
+def published_outputs(local, status, *outputs):
+    for text in outputs:
+        local.renew("c", status, text, now=0.0)
+        yield local.checks["c"].published.output
+
+
+@pytest.mark.parametrize("status", ["critical", "warning"])
+def test_only_the_first_failing_output_of_each_definition_is_published_at_once(status):
+    local = LocalState("n1")
+    add(local, "c", TTL=SECOND, Status=status)
+    assert [*published_outputs(local, status, "", "first", "second")] == ["", "first", "first"]
+    add(local, "c", TTL=SECOND, Status=status)
+    assert [*published_outputs(local, status, "third")] == ["second"]
+    add(local, "c", TTL=2 * SECOND)
+    assert [*published_outputs(local, status, "fourth", "fifth")] == ["fourth", "fourth"]
+
+
+def test_the_first_failing_output_after_an_expiry_is_published_at_once():
+    local = LocalState("n1")
+    add(local, "c", TTL=SECOND)
+    local.expire(now=1.0)
+    assert [*published_outputs(local, "critical", "cause", "again")] == ["cause", "cause"]
+
+
+def test_a_programs_cause_is_published_after_the_outputs_that_say_it_starts_or_stops():
+    local = LocalState("n1")
+    add(local, "c", TTL=SECOND, Name=READY_CHECK)
+    start = ["not yet passed", "no sidecar", "refused", "no such user"]
+    assert [*published_outputs(local, "critical", *start)] == start
+    assert len({*published_outputs(local, "critical", *map(str, range(100)))}) == 1
+    local.renew("c", "passing", "", now=0.0)
+    assert [*published_outputs(local, "critical", "stopping", *start)] == ["stopping", *start]
 
 
 def test_without_deferral_output_is_published_at_once():
