@@ -7,6 +7,7 @@ from typing import Any
 
 from lictor.cli.api.local_services import put_service
 from lictor.cli.api.operator_access import for_service
+from lictor.cli.api.service_changes import change_service
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
@@ -27,10 +28,11 @@ from .not_built import NotBuilt
 services = Group(
     "services",
     help="""
-    Registers and deregisters services with the local agent. To list the services
-    of the whole cluster, use "lictor catalog services".
+    Registers, changes and deregisters services with the local agent. To list the
+    services of the whole cluster, use "lictor catalog services".
 
     $ lictor services register -name=web -port=8080
+    $ lictor services update -id=web -add-tag=canary
     $ lictor services deregister -id=web
     """,
 )
@@ -124,6 +126,54 @@ def _host_and_port(text: str) -> dict[str, Any]:
     if not port.isdecimal():
         raise Failure(f'Error: the port "{port}" of -tagged-address is not a number')
     return {"Address": host.strip("[]"), "Port": int(port)}
+
+
+@services.command("update", http=Http.CLIENT, summary="Change the tags or metadata of an instance")
+@flag("-id", TEXT, "The ID of the instance to change.", default="")
+@flag("-node", TEXT, "The node of an instance that has no agent.", default="")
+@flag("-add-tag", TEXT, "A tag to add. May be repeated.", multiple=True)
+@flag("-remove-tag", TEXT, "A tag to remove. May be repeated.", multiple=True)
+@flag("-set-meta", PAIR, "Metadata to set, as key=value. May be repeated.", multiple=True)
+@flag("-remove-meta", TEXT, "A metadata key to remove. May be repeated.", multiple=True)
+@format_flag
+def update(
+    agent: HTTPClient,
+    id: str,
+    node: str,
+    add_tag: tuple[str, ...],
+    remove_tag: tuple[str, ...],
+    set_meta: tuple[tuple[str, str], ...],
+    remove_meta: tuple[str, ...],
+    format: str,
+) -> None:
+    """Changes the tags or metadata of an instance, and leaves the rest of it alone.
+
+    Its checks keep their state. The instance belongs to the local agent, or was
+    registered in the catalog without an agent. If a file, a label or "lictor run"
+    defines it, the command fails and says where to edit it.
+
+    $ lictor services update -id=web -add-tag=canary -remove-tag=stable
+    $ lictor services update -id=ledger -node=hosted -set-meta=version=17
+    """
+    if not id:
+        raise Failure("Error: select an instance with -id")
+    if not (add_tag or remove_tag or set_meta or remove_meta):
+        raise Failure("Error: give -add-tag, -remove-tag, -set-meta or -remove-meta")
+    as_json = wants_json(format)
+    change = {
+        "AddTags": add_tag,
+        "RemoveTags": remove_tag,
+        "SetMeta": dict(set_meta),
+        "RemoveMeta": remove_meta,
+    }
+    with error_prefix(f'Error updating service "{id}"'):
+        result, node = change_service(agent, id, change, node=node)
+    if as_json:
+        echo_data(to_json({"Tags": list(result.tags), "Meta": result.meta}))
+        return
+    pairs = (f"{key}={value}" for key, value in sorted(result.meta.items()))
+    echo(f"Updated service: {id}" + (f" on node {node}" if node else ""))
+    echo(f"Tags: {', '.join(result.tags) or '(none)'}", f"Meta: {', '.join(pairs) or '(none)'}")
 
 
 @services.command(

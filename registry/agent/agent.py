@@ -23,7 +23,14 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Registry
 from lictor.registry.client.servers_default import ServersDefault
-from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError, Unavailable
+from lictor.registry.errors import (
+    InvalidRequest,
+    NoLeader,
+    NotFound,
+    Refused,
+    RegistryError,
+    Unavailable,
+)
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,
@@ -56,9 +63,11 @@ from .mesh.exposed_checks import ExposedChecks, ExposedPaths
 from .mesh.lost_streams import LostStreams
 from .mesh.proxy_listeners import ProxyListeners
 from .mesh.sidecar import registered_target, sidecars_without_port
+from .origins import refuse_origin
 from .persistence import PersistedState, Persistence
 from .registrations import Registrations, restore
 from .responses import AgentService, LocalHealth, agent_service, local_health_check
+from .service_changes import ServiceChange
 from .sync.anti_entropy import AntiEntropy
 from .sync.first_results import FirstResults
 
@@ -66,6 +75,9 @@ log = structlog.get_logger("agent")
 
 SYNC_GRACE: Final = 0.5
 """Seconds that a registration waits for the catalog sync; it succeeds either way."""
+
+OVERRIDE_TIMEOUT: Final = 5.0
+"""Seconds that a change waits for the catalog's tags of a service with ``enable_tag_override``."""
 
 PERSIST_TIMEOUT: Final = 30.0
 """Seconds that a registration waits for the agent's disk."""
@@ -338,11 +350,12 @@ class Agent:
         *,
         replace_existing_checks: bool = False,
         token: str = "",
+        origin: str = "",
     ) -> None:
         """``PUT /v1/agent/service/register``: register or replace an instance, and its sidecar.
 
         ``replace_existing_checks`` removes its checks that are not in ``definition``. ``token`` is
-        used if the definition has none.
+        used if the definition has none. With an ``origin``, :meth:`change_service` refuses it.
 
         Raises:
             InvalidRequest: the definition is invalid.
@@ -355,8 +368,54 @@ class Agent:
             caller=readable(token),
             source="remote",
             replace_existing_checks=replace_existing_checks,
+            origin=readable(origin),
         )
         await self._settle(added)
+
+    async def take_overridden_tags(self, service_id: str, change: ServiceChange) -> None:
+        """Read the catalog's tags before ``change``, which would write outdated ones over them.
+
+        Only an instance or a sidecar with ``enable_tag_override`` needs that.
+
+        Raises:
+            NotFound, Refused: as for :meth:`change_service`.
+            NoLeader: ``change`` has tags, and the catalog cannot be read.
+        """
+        self._require_changeable(service_id)
+        services = self._registrations.with_sidecar(service_id)
+        if not any(service.record.enable_tag_override for service in services):
+            return
+        self.sync.request_full()
+        is_read = await self.sync.settle(within=OVERRIDE_TIMEOUT) and not self.sync.failures
+        if change.has_tags and not is_read:
+            raise NoLeader(
+                f'{phrases.NO_LEADER}: with EnableTagOverride, the tags of "{service_id}" are '
+                "those in the catalog, which this agent cannot read now"
+            )
+
+    async def change_service(
+        self, service_id: str, change: ServiceChange, *, token: str = ""
+    ) -> NodeService:
+        """``PUT /v1/lictor/agent/service/:id``: apply a valid ``change``; return the new record.
+
+        Raises:
+            NotFound: the instance does not exist.
+            Refused: a file or a program would register it again, or no memory is left.
+            InvalidRequest, TooLarge: the result is beyond what a registration may have.
+            RegistryError: persisting failed; the change is in effect, and is written later.
+        """
+        self._require_changeable(service_id)
+        self._registrations.change_service(service_id, change, caller=readable(token))
+        record = self.local.services[service_id].record
+        await self._settle()
+        return record
+
+    def _require_changeable(self, service_id: str) -> None:
+        if service_id not in self.local.services:
+            raise NotFound(f'this agent has no service with the ID "{service_id}"')
+        if service_id in self._configured.service_ids:
+            refuse_origin(service_id, "the agent's configuration, which `lictor reload` applies")
+        refuse_origin(service_id, self._registrations.origin_of(service_id))
 
     async def deregister_service(self, service_id: str, *, token: str = "") -> None:
         """``PUT /v1/agent/service/deregister/:id``: also removes its checks and its sidecar.

@@ -29,6 +29,8 @@ class Configured:
         self._effects = effects
         self._services: dict[str, ServiceDefinition] = {}
         """As they were last registered, without their own token."""
+        self.service_ids: set[str] = set()
+        """The instances and sidecars of the files, also those that the API has replaced."""
 
     def remove_others(
         self,
@@ -57,6 +59,7 @@ class Configured:
     ) -> None:
         """Register what is new or changed, or was replaced or removed through the API."""
         changed: set[str] = set()
+        self.service_ids = {each.instance_id for it in services for each in with_sidecar(it)}
         ports, sidecars = self._registrations.sidecar_ports, sidecars_without_port(services)
         ports.retain(sidecars.__contains__)
         for service in services:

@@ -80,14 +80,18 @@ class LocalService(msgspec.Struct, frozen=True, kw_only=True):
     source: Source = "remote"
     sidecar: bool = False
     """Created by the agent for another instance, and removed with it."""
+    inherited: tuple[str, ...] | None = None
+    """Which of ``tags`` and ``meta`` a sidecar has from it; ``None`` if its file does not say."""
+    origin: str = ""
+    """Where the program that keeps it registered has its definition; see ``origins.py``."""
 
 
 class LocalCheck:
     """A check of this agent. Only :class:`LocalState` modifies it."""
 
     __slots__ = (
-        "critical_since", "failures", "give_up_at", "has_run", "last_output", "publish_at",
-        "published", "record", "rules", "source", "successes", "token", "ttl_at",
+        "critical_since", "failures", "give_up_at", "has_run", "last_output", "prompt_outputs",
+        "publish_at", "published", "record", "rules", "source", "successes", "token", "ttl_at",
     )  # fmt: skip
 
     def __init__(
@@ -179,7 +183,16 @@ class LocalState:
         self.services[service.record.id] = service
         size_bytes = size_of_service(service.record, service.token)
         self.quota.put(("service", service.record.id), service.token, size_bytes)
+        for check in self.checks_of(service.record.id):
+            self._copy_tags(check, service.record.tags)
         return [ServiceRegistered(service.record.id), *self._follow(service.record.id, now)]
+
+    def _copy_tags(self, check: LocalCheck, tags: tuple[str, ...] | None) -> None:
+        if check.record.service_tags != tags:
+            check.record = msgspec.structs.replace(check.record, service_tags=tags)
+            check.published = msgspec.structs.replace(check.published, service_tags=tags)
+            size_bytes = size_of_check(check.record, check.rules, check.token)
+            self.quota.put(("check", check.record.check_id), check.token, size_bytes)
 
     def remove_service(self, service_id: str, *, now: float) -> list[Event]:
         """Remove an instance and its checks, if it exists."""

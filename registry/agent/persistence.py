@@ -2,7 +2,8 @@
 
 Layout below the data directory, ``<h>`` being the MD5 of the id in hexadecimal::
 
-    services/<h>       {"Token", "Service", "Source", "LocallyRegisteredAsSidecar"?}
+    services/<h>       {"Token", "Service", "Source", "LocallyRegisteredAsSidecar"?,
+                        "Inherited"?, "Origin"?}
     checks/<h>         {"Check", "ChkType", "Token", "Source"}
     checks/state/<h>   {"CheckID", "Output", "Status", "Expires"}
     removals/<h>       {"Kind", "ID", "ServiceID", "Tokens"}; ``<h>`` is of ``<kind>:<id>``
@@ -51,6 +52,8 @@ class ServiceFile(Record, frozen=True, kw_only=True):
     service: NodeService
     source: Source
     locally_registered_as_sidecar: bool = False
+    inherited: tuple[str, ...] | None = None
+    origin: str = ""
 
 
 class CheckFile(Record, frozen=True, kw_only=True):
@@ -141,6 +144,8 @@ class Persistence:
             service=service.record,
             source=service.source,
             locally_registered_as_sidecar=service.sidecar,
+            inherited=service.inherited,
+            origin=service.origin,
         )
         self._later(self._services, service.record.id, content)
 

@@ -23,7 +23,9 @@ from .local_quota import Name, size_of_check, size_of_service
 from .local_state import LocalCheck, LocalService, LocalState, Source
 from .mesh.assigned_ports import AssignedPorts
 from .mesh.sidecar import sidecar_id, sidecar_of, with_sidecar
+from .origins import origin_in_checks, origin_in_record
 from .persistence import CheckFile, PersistedState
+from .service_changes import PARTS, ServiceChange, changed
 from .validation import (
     check_type,
     validate_addresses,
@@ -104,6 +106,7 @@ class Registrations:
         source: Source,
         replace_existing_checks: bool = False,
         caller: str | None = None,
+        origin: str = "",
     ) -> list[LocalService]:
         """Register or replace an instance, its checks and its sidecar; return the new instances.
 
@@ -126,12 +129,16 @@ class Registrations:
         }
         for each in definitions:
             self._effects.authorized(each.instance_id, caller)
-            self._put_service(
-                each,
+            service = LocalService(
+                record=node_service(each),
                 token=each.token or token,
                 source=source,
                 sidecar=each is sidecar,
-                replace_existing_checks=replace_existing_checks,
+                inherited=_inherited_parts(definition) if each is sidecar else None,
+                origin=origin,
+            )
+            self._put_service(
+                service, service_checks(each), replace_existing_checks=replace_existing_checks
             )
         services = (self._local.services[each.instance_id] for each in definitions)
         return [service for service in services if service.record.id not in known]
@@ -179,17 +186,12 @@ class Registrations:
 
     def _put_service(
         self,
-        definition: ServiceDefinition,
+        service: LocalService,
+        checks: Sequence[tuple[str, CheckRules]],
         *,
-        token: str,
-        source: Source,
-        sidecar: bool,
         replace_existing_checks: bool,
     ) -> None:
-        now = self._clock.now()
-        record = node_service(definition)
-        service = LocalService(record=record, token=token, source=source, sidecar=sidecar)
-        checks = service_checks(definition)
+        now, record = self._clock.now(), service.record
         if replace_existing_checks:
             named = {check_id for check_id, _ in checks}
             for old in self._local.checks_of(record.id):
@@ -197,7 +199,55 @@ class Registrations:
                     self._apply(self._local.remove_check(old.record.check_id, now=now))
         self._apply(self._local.add_service(service, now=now))
         for check_id, rules in checks:
-            self._put_check(check_id, rules, record, token=token, source=source)
+            self._put_check(check_id, rules, record, token=service.token, source=service.source)
+
+    def origin_of(self, service_id: str) -> str:
+        """Where a program that keeps the instance registered has its definition; may be empty."""
+        service = self._local.services[service_id]
+        owner_id = service.record.proxy.destination_service_id if service.sidecar else service_id
+        check_names = (check.record.name for check in self._local.checks_of(owner_id))
+        return origin_in_record(service.record) or service.origin or origin_in_checks(check_names)
+
+    def with_sidecar(self, service_id: str) -> list[LocalService]:
+        """An instance, and the sidecar that was registered with it if there is one."""
+        services = self._local.services
+        sidecar = services.get(sidecar_id(service_id))
+        return [services[service_id], *([sidecar] if sidecar and sidecar.sidecar else [])]
+
+    def change_service(self, service_id: str, change: ServiceChange, *, caller: str) -> None:
+        """Change an instance's tags and metadata, and those that its sidecar has from it.
+
+        Checks and tokens stay. Nothing is changed if it raises.
+
+        Raises:
+            InvalidRequest: the instance or its sidecar would have invalid metadata.
+            TooLarge: one of them would exceed a limit.
+            Refused: no memory is left.
+        """
+        service, *sidecars = self.with_sidecar(service_id)
+        results = [self._changed(service, change)]
+        for sidecar in sidecars:
+            parts = sidecar.inherited
+            if parts is None:
+                parts = _equal_parts(service.record, sidecar.record)
+            known = msgspec.structs.replace(sidecar, inherited=parts)
+            if (result := self._changed(known, change.only(parts))) != sidecar:
+                results.append(result)
+        sizes: dict[Name, int] = {}
+        for result in results:
+            sizes["service", result.record.id] = size_of_service(result.record, result.token)
+            for check in self._local.checks_of(result.record.id):
+                record = msgspec.structs.replace(check.record, service_tags=result.record.tags)
+                sizes["check", record.check_id] = size_of_check(record, check.rules, check.token)
+        self._local.quota.require_room(sizes, service.token)
+        for result in results:
+            self._effects.authorized(result.record.id, caller)
+            self._apply(self._local.add_service(result, now=self._clock.now()))
+
+    def _changed(self, service: LocalService, change: ServiceChange) -> LocalService:
+        checks = len(self._local.checks_of(service.record.id))
+        record = changed(service.record, change, checks=checks)
+        return msgspec.structs.replace(service, record=record)
 
     def take_tags(self, service_id: str, tags: tuple[str, ...] | None) -> None:
         """Adopt the catalog's tags for a service with ``enable_tag_override``."""
@@ -292,6 +342,21 @@ class Registrations:
         )
 
 
+def _inherited_parts(definition: ServiceDefinition) -> tuple[str, ...]:
+    """The parts that the sidecar in ``definition`` does not define itself."""
+    sidecar = with_sidecar(definition)[1]
+    return tuple(part for part in PARTS if not getattr(sidecar, part))
+
+
+def _equal_parts(service: NodeService, sidecar: NodeService) -> tuple[str, ...]:
+    """The parts that a sidecar is taken to inherit, if Consul or an earlier release stored it."""
+    return tuple(
+        part
+        for part in PARTS
+        if (getattr(service, part) or None) == (getattr(sidecar, part) or None)
+    )
+
+
 def restore(
     persisted: PersistedState, local: LocalState, node: str, *, now: float, wall: float
 ) -> list[Event]:
@@ -303,6 +368,8 @@ def restore(
             token=each.token,
             source=each.source,
             sidecar=each.locally_registered_as_sidecar,
+            inherited=each.inherited,
+            origin=each.origin,
         )
         events += local.add_service(service, now=now)
     for known in persisted.checks:
@@ -310,8 +377,11 @@ def restore(
         if check.service_id and check.service_id not in local.services:
             log.warning("check dropped, its service is missing", check=check.check_id)
             continue
+        tags = local.services[check.service_id].record.tags if check.service_id else None
         # Critical until it has run: the service may have died while the agent was down.
-        record = msgspec.structs.replace(check, node=node, status=CRITICAL, output="")
+        record = msgspec.structs.replace(
+            check, node=node, status=CRITICAL, output="", service_tags=tags
+        )
         events += local.add_check(
             record, known.chk_type, now=now, token=known.token, source=known.source
         )

@@ -140,6 +140,31 @@ def test_a_service_that_the_agent_forgot_is_registered_again(c, web, ttl):
         wait_for("the service", lambda: c.instances(web))
 
 
+@pytest.mark.parametrize("variables", ["in-process"], indirect=True)
+def test_tags_and_meta_change_in_place_unless_the_client_would_register_them_again(c, web):
+    change = {
+        "add_tags": "new",
+        "remove_tags": ["old"],
+        "set_meta": {"k": "v"},
+        "remove_meta": "xy",
+    }
+    given, expected = {"Tags": ["old"], "Meta": {"xy": ""}}, lc.TagsAndMeta(("new",), {"k": "v"})
+    service_id = c.agent.register(web, port=1, tags=given["Tags"], meta=given["Meta"])
+    assert c.agent.update_service(service_id, **change) == expected
+    c.agent.deregister(service_id)
+    external = {"Node": web, "Address": "192.0.2.1", "Service": {"Service": web, **given}}
+    with lc.Client() as other:
+        other.http.put("/v1/catalog/register", body=external)
+    assert c.catalog.update_service(web, web, **change) == expected
+    assert [each.tags for each in c.instances(web)] == [("new",)]
+    with lc.Client() as other:
+        other.http.put("/v1/catalog/deregister", body={"Node": web})
+    for ttl in (10.0, None):
+        with c.register(web, port=1, ttl=ttl) as kept, pytest.raises(lc.Refused) as refusal:
+            c.agent.update_service(kept.id, **change)
+        assert (refusal.value.status, "register()" in refusal.value.body) == (409, True)
+
+
 def test_a_failing_check_keeps_an_instance_out_of_discovery(c, web):
     with c.register(web, port=1, checks=[Check(tcp="127.0.0.1:1")]):
         assert (c.instances(web), len(c.health.service(web)[0].checks)) == ([], 3)

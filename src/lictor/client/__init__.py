@@ -53,6 +53,7 @@ __all__ = [
     "Registration",
     "Revision",
     "Session",
+    "TagsAndMeta",
     "TransactionFailed",
     "Unreachable",
     "Watch",
@@ -81,6 +82,7 @@ if TYPE_CHECKING:
         NodeServices,
         Revision,
         Session,
+        TagsAndMeta,
         Weights,
     )
     from .core.registration import Check, Registration
@@ -116,7 +118,7 @@ else:
         "core.live_settings": "LiveSettings",
         "core.lock_holder": "HeldLock",
         "core.records": "ConfigEntry Entry HealthCheck Instance Intention KeyChange Node Revision"
-        " Locality NodeService NodeServices Session Weights",
+        " Locality NodeService NodeServices Session TagsAndMeta Weights",
         "core.registration": "Check Registration",
     }
     """Every other name is in ``errors``."""

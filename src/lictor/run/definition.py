@@ -27,12 +27,19 @@ READY_TTL: Final = "24h"
 class Definition:
     """The registration of ``service``, with IDs that ``suffix`` makes unique.
 
-    ``address`` is advertised if the service has none.
+    ``address`` is advertised if the service has none. ``origin`` says where its user edits it.
     """
 
     def __init__(
-        self, service: Mapping[str, Any], data_plane: DataPlane, *, suffix: str, address: str
+        self,
+        service: Mapping[str, Any],
+        data_plane: DataPlane,
+        *,
+        suffix: str,
+        address: str,
+        origin: str = "",
     ) -> None:
+        self.origin = origin
         own = self._service = deepcopy(dict(service))
         self.name: str = own["Name"]
         self.id = own["ID"] = f"{own.get('ID') or self.name}-{suffix}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from copy import deepcopy
@@ -11,7 +12,7 @@ from typing import Any, Final
 
 import structlog
 
-from lictor.client.core.registration import REGISTER, KeptRegistration, is_unknown
+from lictor.client.core.registration import ORIGIN, REGISTER, KeptRegistration, is_unknown
 from lictor.client.errors import PermissionDenied, Refused, Unreachable
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
@@ -80,10 +81,25 @@ async def define(
     if variables:
         log.info("ports chosen", **variables)
     definition = Definition(
-        service, plan.data_plane, suffix=rng.randbytes(5).hex(), address=address
+        service,
+        plan.data_plane,
+        suffix=rng.randbytes(5).hex(),
+        address=address,
+        origin=_origin(plan),
     )
     definition.variables |= variables
     return definition
+
+
+def _origin(plan: RunPlan) -> str:
+    """Where the tags and the metadata of this run are written."""
+    where = f"in /etc/lictor-run/{plan.unit}.env" if plan.unit else f"process {os.getpid()}"
+    return f"the flags -tag and -meta of `lictor run` ({where}), or the file of its -definition"
+
+
+async def send_definition(agent: AgentLink, definition: Definition) -> None:
+    """Register ``definition`` as it is now, without the heartbeat's check. Raises AgentError."""
+    await agent.request("PUT", REGISTER, {ORIGIN: definition.origin}, body=definition.body())
 
 
 @asynccontextmanager
@@ -104,7 +120,10 @@ async def registered(
             yield None
         return
     kept = KeptRegistration(
-        body, ttl=TTL, sidecar_id=definition.proxy_id if definition.program else ""
+        body,
+        ttl=TTL,
+        sidecar_id=definition.proxy_id if definition.program else "",
+        origin=definition.origin,
     )
     async with AsyncExitStack() as held:
         _reserve(ports, plan, definition)
@@ -219,6 +238,6 @@ async def _pin_sidecar_port(agent: AgentLink, ports: Reservations, definition: D
         definition.sidecar["Port"] = port
         if port not in others and definition.public and ports.take(definition.public):
             if port != own["Port"]:
-                await agent.request("PUT", REGISTER, body=definition.body())
+                await send_definition(agent, definition)
             return ""
     return "a free port for the sidecar"

@@ -89,6 +89,8 @@ COMMANDS = f"""
     acl policy delete -name=p
     services register service.json
     services register -name=db -port=1 -tagged-address=wan=127.0.0.1:1
+    services update -id=db -add-tag=a -remove-tag=b -set-meta=k=v -remove-meta=m
+    services update -id=db -node=node -add-tag=c -format=json
     maint -enable -service=db -reason=why
     maint
     catalog datacenters

@@ -126,6 +126,31 @@ def test_the_check_keeps_the_file_limit_and_a_restart_bears_a_lowered_one(runs, 
     run.until("the restart", lambda: run.output == "1000\n300\n")
 
 
+def test_a_failing_check_shows_its_cause_and_the_flags_own_the_tags(runs, node):
+    flags = "-name=sick", "-port=auto", "-check-command=echo no such user; exit 3", *mesh()
+    run = runs.start(*flags, "--", "sleep", "600")
+
+    def outputs():
+        return [check["Output"] for check in node.get("/v1/health/checks/sick")]
+
+    run.until("the cause", lambda: any("no such user" in output for output in outputs()))
+    for service_id in node.get("/v1/agent/services"):
+        path = f"/v1/lictor/agent/service/{service_id}"
+        refusal = node.request("PUT", path, '{"AddTags": ["a"]}')
+        assert (refusal.status, f"process {run.process.pid}" in refusal.text) == (409, True)
+    run.process.terminate()
+    run.wait()
+
+
+def test_it_runs_in_a_folder_that_its_user_cannot_enter(runs):
+    as_user = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
+    locking = ["sh", "-c", 'mkdir locked && cd locked && chmod 0 . && exec "$@"', "sh", *as_user]
+    run = runs.start("-name=job", "-mesh", "--", "sh", "-c", "test ! -e .", prefix=locking)
+    code = run.wait()
+    (run.directory / "locked").chmod(0o700)
+    assert code == 0
+
+
 def test_the_program_inherits_descriptors_but_not_ours_or_the_tokens(runs, tmp_path):
     (token := tmp_path / "token").write_text("hush")
     opening = ["sh", "-c", 'exec "$@" 7</dev/null 8<"$0"', str(token)]

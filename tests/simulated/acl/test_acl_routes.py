@@ -76,6 +76,8 @@ BODIES = {
     "/v1/coordinate/update": {"Node": "@", "Coord": {"Vec": [0.0] * 8}},
     "/v1/operator/keyring": {"Key": GOSSIP_KEY},
     "/v1/agent/service/register": {"Name": "@"},
+    "/v1/lictor/agent/service/{service}": {"AddTags": ["t"]},
+    "/v1/lictor/catalog/service/{service}": {"AddTags": ["t"]},
     "/v1/agent/check/register": {"Name": "new", "TTL": "1h", "ServiceID": "@"},
     "/v1/agent/check/update/{check}": {"Status": "passing"},
     "/v1/agent/connect/authorize": {"Target": "@", "ClientCertURI": SPIFFE},
@@ -157,6 +159,8 @@ async def request(cluster, token, route, ids, *, exists, at, query=""):
     special = {"entry": f"service-defaults/{name}", "profile": "cmdline", "state": "any"}
     path = re.sub(r"\{(\w+)\}", lambda found: special.get(found[1], part), route.path)
     body = b"" if route.method == "GET" else json.dumps(BODIES.get(route.path, {})).encode()
+    if route.path == "/v1/lictor/catalog/service/{service}":
+        query += "&node=c"
     path = f"{path}?{PARAMETERS.replace('@', name)}{query}"
     return await cluster.request(
         at, route.method, path, body.replace(b"@", name.encode()), token=token

@@ -319,6 +319,7 @@ class Subject:
         return [
             ("PUT /v1/agent/service/register", "", {"Name": local}),
             *((f"GET /v1/{path}", rest, None) for rest in reads for path in reads[rest].split()),
+            ("PUT /v1/lictor/agent/service/{service}", local, {"AddTags": ["t"]}),
             ("PUT /v1/agent/service/deregister/{service}", local, None),
             ("PUT /v1/session/renew/{session}", self.id, None),
             ("PUT /v1/connect/intentions/exact", ends, {"Action": "deny"}),

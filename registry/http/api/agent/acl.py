@@ -137,6 +137,14 @@ def require_service(request: Request, service_id: str) -> None:
     _require_owner(request, known)
 
 
+def require_instance(request: Request, service_id: str) -> None:
+    """Like :func:`require_service`; a proxy also needs it on the service that it stands for."""
+    require_service(request, service_id)
+    record = request.agent.record_of(service_id)
+    if record is not None and record.proxy.destination_service_name:
+        _require_owner(request, record.proxy.destination_service_name)
+
+
 def _unknown_id(what: str, id_: str, code: ErrorCode) -> NotFound:
     return NotFound(
         f"{phrases.UNKNOWN_ID.format(what=what)} {quoted(id_)}. "

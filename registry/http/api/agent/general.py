@@ -67,6 +67,11 @@ route = RouteTable(
         "reason": ("string", "Text for the `Notes` of the maintenance check."),
         "hash": ("string", "Block until the service's content hash differs from this."),
         "replace-existing-checks": ("flag", "Remove the service's other checks."),
+        "defined-in": (
+            "string",
+            "Lictor only. For a program that keeps the service registered: where its definition "
+            "is. A change in place is then refused with this text.",
+        ),
         "note": ("string", "The check's output."),
         "format": ("string", "`text` for plain text."),
     },
@@ -261,13 +266,15 @@ async def read_service(request: Request) -> Reply[AgentService]:
     "PUT",
     "/v1/agent/service/register",
     acl="service:write",
-    query=("replace-existing-checks",),
+    query=("replace-existing-checks", "defined-in"),
     body=ServiceDefinition,
 )
 async def register_service(request: Request) -> Reply[Empty]:
     """Register or replace a service, with its checks."""
     request.limit_body(MAX_AGENT_BODY)
     definition = await request.process_body(request.decode, ServiceDefinition)
+    origin = request.query.get("defined-in")
+    input_limits.NAME.check(len(origin), "?defined-in")
     for service in with_sidecar(definition):
         input_limits.check_copies(service.tags or definition.tags, len(service.all_checks))
     sidecar = await agent_acl.sidecar_permissions(request, definition)
@@ -278,6 +285,7 @@ async def register_service(request: Request) -> Reply[Empty]:
         definition,
         replace_existing_checks=_is_on(request, "replace-existing-checks"),
         token=request.token,
+        origin=origin,
     )
     return _registered(
         *(id_warning("service", each.id or each.name) for each in with_sidecar(definition)),

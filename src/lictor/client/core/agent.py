@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from .api import API, Async, Sync, operation
-from .records import Status
+from .records import Status, TagsAndMeta
 from .registration import REGISTER, CheckLike, deregister, service_definition
 from .requests import required, write
+from .service_changes import change_service
 from .steps import Steps
 
 
@@ -38,6 +39,31 @@ class Agent[Mode: (Sync, Async)](API[Mode]):
         )
         yield from write("PUT", REGISTER, body=definition)
         return str(definition["ID"])
+
+    @operation
+    def update_service(
+        self,
+        service_id: str,
+        *,
+        add_tags: Sequence[str] = (),
+        remove_tags: Sequence[str] = (),
+        set_meta: Mapping[str, str] | None = None,
+        remove_meta: Sequence[str] = (),
+    ) -> Steps[TagsAndMeta]:
+        """Change the tags and metadata of a service, and leave the rest of it alone.
+
+        Raises:
+            Refused: with the status 409, a file, a label, ``lictor run`` or
+                :meth:`Client.register` defines the service, and would undo the change.
+        """
+        return change_service(
+            f"/v1/lictor/agent/service/{required(service_id, 'service_id')}",
+            None,
+            add_tags=add_tags,
+            remove_tags=remove_tags,
+            set_meta=set_meta,
+            remove_meta=remove_meta,
+        )
 
     @operation
     def deregister(self, service_id: str) -> Steps[None]:

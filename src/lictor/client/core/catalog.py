@@ -1,8 +1,8 @@
-"""Reads of the catalog and of health."""
+"""Reads of the catalog and of health, and changes of instances without an agent."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Literal
 
@@ -10,9 +10,19 @@ from msgspec import Raw
 
 from .api import API, Async, Sync, operation, watching
 from .outage import log
-from .records import HealthCheck, Instance, Node, NodeService, NodeServices, Record, Status
-from .requests import Read, as_records, convert, get, required, switch
+from .records import (
+    HealthCheck,
+    Instance,
+    Node,
+    NodeService,
+    NodeServices,
+    Record,
+    Status,
+    TagsAndMeta,
+)
+from .requests import Read, as_records, as_tags, convert, get, required, switch
 from .response import Response, decode
+from .service_changes import change_service
 from .steps import Steps
 
 
@@ -55,11 +65,6 @@ def _warn_of_hidden(service: str) -> None:
     """Once for each service, however often it is read."""
     needs = "service:read on it, and node:read on the nodes of its instances"
     log("warning", "ACLs hide the instances of the service %s: the token needs %s", service, needs)
-
-
-def as_tags(tags: Sequence[str]) -> tuple[str, ...]:
-    """``tags``, of which a single string is one and not its letters."""
-    return (tags,) if isinstance(tags, str) else tuple(tags)
 
 
 def read_instances(
@@ -136,6 +141,31 @@ class Catalog[Mode: (Sync, Async)](API[Mode]):
     def watch_node(self, node: str) -> Read[NodeServices]:
         """Watch what :meth:`node` returns."""
         return _read_node(node)
+
+    @operation
+    def update_service(
+        self,
+        node: str,
+        service_id: str,
+        *,
+        add_tags: Sequence[str] = (),
+        remove_tags: Sequence[str] = (),
+        set_meta: Mapping[str, str] | None = None,
+        remove_meta: Sequence[str] = (),
+    ) -> Steps[TagsAndMeta]:
+        """Change the tags and metadata of an instance on a ``node`` that has no agent.
+
+        Raises:
+            Refused: with the status 409, another agent or a sync maintains the instance.
+        """
+        return change_service(
+            f"/v1/lictor/catalog/service/{required(service_id, 'service_id')}",
+            {"node": required(node, "node")},
+            add_tags=add_tags,
+            remove_tags=remove_tags,
+            set_meta=set_meta,
+            remove_meta=remove_meta,
+        )
 
 
 class Health[Mode: (Sync, Async)](API[Mode]):

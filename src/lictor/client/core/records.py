@@ -73,6 +73,13 @@ class NodeService(Record, frozen=True):
     locality: Locality | None = None
 
 
+class TagsAndMeta(Record, frozen=True):
+    """The tags and the metadata of an instance after a change."""
+
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = {}
+
+
 class NodeServices(Record, frozen=True):
     """A node and its instances."""
 

@@ -13,12 +13,13 @@ import msgspec
 from lictor.client.errors import AgentError, ClientError, NotFound, OutcomeUnknown, Refused
 from lictor.error_codes import ErrorCode
 
-from .catalog import as_tags
 from .outage import Outage, clean_up, log
-from .requests import Read, as_records, duration, get, required, write
+from .requests import Read, as_records, as_tags, duration, get, required, write
 from .steps import Ask, Follow, Follower, Request, Sleep, Spawn, Steps, now
 
 REGISTER: Final = "/v1/agent/service/register"
+ORIGIN: Final = "defined-in"
+"""Its parameter that makes the agent refuse a change in place, which a heartbeat could undo."""
 CONFIRM_INTERVAL: Final = 3.0
 """The most seconds between two heartbeats, and so until a forgotten service is back."""
 TIMEOUT: Final = 10.0
@@ -136,7 +137,8 @@ class KeptRegistration:
 
     With ``holders``, only the last of them deregisters. With ``follow`` it is shared: forked
     children send heartbeats too, and nobody deregisters. With ``retry``, a first attempt that fails
-    for now is repeated in the background.
+    for now is repeated in the background. ``origin`` tells whoever tries to change the service in
+    place where to edit it instead.
     """
 
     def __init__(
@@ -148,9 +150,11 @@ class KeptRegistration:
         retry: bool = False,
         holders: Holders | None = None,
         follow: Follow | None = None,
+        origin: str = "the call of register() in its Python program",
     ) -> None:
         if follow is not None and ttl is None:
             raise ValueError("a shared registration needs a ttl, because nothing else ends it")
+        self._query = {ORIGIN: origin}
         self._retry = retry
         self._holders = holders
         self._follow = follow
@@ -220,7 +224,7 @@ class KeptRegistration:
         token = yield Ask.TOKEN
         existed, self._may_exist = self._may_exist, True
         try:
-            yield from write("PUT", REGISTER, body=self._definition, timeout=timeout)
+            yield from write("PUT", REGISTER, self._query, body=self._definition, timeout=timeout)
         except AgentError as error:
             self._may_exist = existed or isinstance(error, OutcomeUnknown)
             raise

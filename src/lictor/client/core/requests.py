@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import isfinite
 from typing import Any, Final, NamedTuple
@@ -137,6 +137,11 @@ def required(text: str, name: str) -> str:
     if not text:
         raise ValueError(f"{name} must not be empty")
     return text
+
+
+def as_tags(tags: Sequence[str]) -> tuple[str, ...]:
+    """``tags``, of which a single string is one and not its letters."""
+    return (tags,) if isinstance(tags, str) else tuple(tags)
 
 
 def optional(value: object) -> str | None:

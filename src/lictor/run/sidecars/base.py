@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, override
 
-from lictor.client.core.registration import REGISTER
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.run.agent import AgentLink
 from lictor.run.definition import Definition
 from lictor.run.options import RunFailed, RunPlan
+from lictor.run.registration import send_definition
 from lictor.run.sockets import is_listening
 from lictor.run.upstreams import Upstreams
 from lictor.run.waiting import Deadline
@@ -161,5 +161,5 @@ class NodeProxySidecar(Sidecar):
         await super().resume(deadline)
 
     async def _register(self) -> str:
-        await self._agent.request("PUT", REGISTER, body=self._definition.body())
+        await send_definition(self._agent, self._definition)
         return ""
