@@ -48,6 +48,7 @@ nav:
   - Guides:
       - Services:
           - guides/services.md
+          - guides/maintenance.md
           - guides/run.md
           - guides/docker.md
           - guides/dns.md

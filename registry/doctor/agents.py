@@ -23,12 +23,12 @@ MAX_DNS_TOKENS: Final = 8
 
 AGENT_SETUP: Final = (
     "Create a token with `lictor acl token create -node-identity=NODE:DATACENTER`, and set it as "
-    "acl.tokens.agent, or with `lictor acl set-agent-token agent`."
+    "acl.tokens.agent, or with `lictor acl set-agent-token agent` on that host."
 )
 DNS_SETUP: Final = (
     "Create a token with `lictor acl token create -templated-policy=builtin/dns`, and set it as "
-    "acl.tokens.dns, or with `lictor acl set-agent-token dns`. If nothing uses this agent's DNS, "
-    "set ports.dns = -1."
+    "acl.tokens.dns, or with `lictor acl set-agent-token dns` on that host. If nothing uses this "
+    "agent's DNS, set ports.dns = -1."
 )
 REGISTER_AGAIN: Final = (
     "Register it again with a valid token, or replace the token in its file. Until then, a check "

@@ -18,7 +18,7 @@ from lictor.shell import command_line
 
 from . import paths
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
-from .host_advice import removal
+from .host_advice import in_datacenter, removal
 
 MAX_NAMES: Final = 5
 
@@ -156,6 +156,7 @@ def unreachable_servers(facts: Facts) -> Iterator[Finding]:
             fix = paths.advice(seen[1]) if seen else "Read its log, and run `lictor doctor` there."
         else:
             command = command_line("lictor operator raft remove-peer -address={}", server.address)
+            command = in_datacenter(facts, command)
             fix = (
                 "If it runs, check the network. Otherwise start it or a replacement. To shrink "
                 f"the cluster instead, remove it with {removal(facts, server.name, command)}."
@@ -240,10 +241,11 @@ def failed_members(facts: Facts) -> Iterator[Finding]:
     for member in known(facts.members):
         if member.is_failed and not member.is_server:
             cause = "it does not answer gossip, and has not left"
+            force_leave = command_line("lictor force-leave {}", member.name)
             fix = (
                 "If it runs, `lictor doctor` there shows what it fails to reach; its gossip port "
                 "must pass TCP, UDP and packets of full size. Otherwise start it, or remove it "
-                f"with {removal(facts, member.name, 'lictor force-leave')}."
+                f"with {removal(facts, member.name, force_leave)}."
             )
             if seen := failing.get(member.name):
                 cause += f"; {paths.describe(*seen)}"

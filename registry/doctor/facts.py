@@ -138,6 +138,8 @@ class Facts:
     history: HistoryStatus | Unknown
     traffic: Traffic | Unknown
     quota: QuotaStatus | Unknown
+    is_remote: bool = False
+    """Whether the agent that was asked is in another datacenter."""
     remote_instances: Mapping[str, Sequence[CheckServiceNode] | Unknown] = field(
         default_factory=dict
     )

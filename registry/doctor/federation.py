@@ -11,6 +11,7 @@ from lictor.error_codes import DENIALS, ErrorCode, parse_code
 from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.responses import CARoots
+from lictor.shell import command_line
 
 from . import paths
 from .certificates import expiring
@@ -103,11 +104,12 @@ def unreachable_datacenters(facts: Facts) -> Iterator[Finding]:
             else:
                 yield error(other.name, cause, f"Start its servers. {CHECK_JOIN}")
         elif other.status == "failed":
+            force_leave = command_line("lictor force-leave -wan SERVER.{}", other.name)
             yield report(
                 other.name,
                 "all its servers have failed in the WAN pool",
                 "Start them, and open their WAN gossip port for TCP and UDP. If it is gone for "
-                f"good, remove each with `lictor force-leave -wan`. {NEW_ADDRESSES}",
+                f"good, remove each with `{force_leave}`. {NEW_ADDRESSES}",
             )
         elif says_not_admitted(other.error):
             yield report(other.name, "it is not admitted, so it gets no requests", ADMISSION)

@@ -26,6 +26,11 @@ def is_recorded(facts: Facts, node: str) -> bool:
     return isinstance(facts.hosts, ManagedHosts) and node.lower() in facts.hosts.local
 
 
+def in_datacenter(facts: Facts, command: str) -> str:
+    """``command``, which has only flags, with the datacenter if that is not the agent's own."""
+    return command + (command_line(" -datacenter={}", facts.datacenter) if facts.is_remote else "")
+
+
 def removal(facts: Facts, node: str, otherwise: str) -> str:
     """The command that removes ``node`` for good, in backticks."""
     command = command_line("lictor host remove {}", node) if is_recorded(facts, node) else otherwise

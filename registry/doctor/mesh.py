@@ -11,17 +11,14 @@ from lictor.connect.discovery.support import IN_CONTAINER
 from lictor.connect.records import CONTAINER_NAME
 from lictor.connect.traffic.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import (
-    CRITICAL,
-    NODE_MAINTENANCE,
-    SERVICE_MAINTENANCE_PREFIX,
-    HealthCheck,
-)
+from lictor.registry.model.maintenance.record import Target, is_maintenance, target_of
+from lictor.registry.model.records import CRITICAL, HealthCheck
 from lictor.registry.model.sync_status import SCALED_TO_ZERO_OUTPUT
 
 from .calls import PROXY, ListedEntries
 from .cluster import first_names
 from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
+from .host_advice import in_datacenter
 
 MAX_OUTPUT: Final = 200
 """Characters of a health check's output in a finding."""
@@ -39,6 +36,7 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
     require_all_nodes(facts)
     healthy: set[str] = set()
     causes: dict[str, list[HealthCheck]] = defaultdict(list)
+    maintained: dict[str, list[list[HealthCheck]]] = defaultdict(list)
     served: dict[str, str] = {}
     containers: dict[str, list[str]] = defaultdict(list)
     for instance in metered(known(facts.instances)):
@@ -52,7 +50,8 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
             )
             containers[instance.service.name].append(container + port)
         if critical := [each for each in instance.checks if each.status == CRITICAL]:
-            causes[instance.service.name].append(max(critical, key=_is_maintenance))
+            causes[instance.service.name].append(max(critical, key=is_maintenance))
+            maintained[instance.service.name].append(list(filter(is_maintenance, critical)))
         else:
             healthy.add(instance.service.name)
     unhealthy = causes.keys() - healthy
@@ -61,14 +60,17 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
         it for it in unhealthy if served.get(it, it) == it or served[it] not in unhealthy
     ):
         checks = causes[name]
-        check = min(checks, key=_is_maintenance)
+        check = min(checks, key=is_maintenance)
         count = len(checks)
-        if _is_maintenance(check):
+        if is_maintenance(check):
+            fewest = min(maintained[name], key=len)
+            check = fewest[0]
+            reason = _one_line(check.notes or check.output)
             subject = "its only instance is" if count == 1 else f"all of its {count} instances are"
             yield warning(
                 name,
-                f"{subject} in maintenance; on {check.node}: {_one_line(check.notes)}",
-                "End it with `lictor maint -disable` when the work is done.",
+                f"{subject} in maintenance; on {check.node}: {reason}",
+                f"When the work is done, end it with {_ending_commands(facts, fewest)}.",
             )
             continue
         if all(each.output == SCALED_TO_ZERO_OUTPUT for each in checks):
@@ -88,9 +90,14 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
         )
 
 
-def _is_maintenance(check: HealthCheck) -> bool:
-    name = check.check_id
-    return name == NODE_MAINTENANCE or name.startswith(SERVICE_MAINTENANCE_PREFIX)
+def _ending_commands(facts: Facts, checks: list[HealthCheck]) -> str:
+    """What ends each maintenance of one instance. Only its own agent ends an agent's mode."""
+    return " and ".join(
+        f"`{in_datacenter(facts, target.ending_command)}`"
+        if (target := target_of(check))
+        else f"`{Target(check.node, check.service_id).ending_command_of_agent}` on {check.node}"
+        for check in checks
+    )
 
 
 def _one_line(text: str) -> str:

@@ -77,6 +77,7 @@ def apply_in_order(
             if limit < 0:
                 break
         tx.begin(index, entry.time)
+        tx.origin = entry.origin
         try:
             if state.migration.rows:
                 refuse_owned(state, command)

@@ -173,6 +173,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     ),
     13: Additions(),
     14: Additions(
+        types=frozenset({"StartMaintenance", "EndMaintenance", "ExpireMaintenance"}),
         optional_fields={
             "CompleteRestore": ("requested_by", "keeps_deletions", "has_former_id"),
         },

@@ -32,6 +32,7 @@ from lictor.registry.model.acl import (
     Bootstrap,
     secret_digest,
 )
+from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.format_hold import ClusterFormat
 from lictor.registry.model.history import Retention
 from lictor.registry.model.hosts import (
@@ -43,6 +44,7 @@ from lictor.registry.model.hosts import (
     Invitation,
     RemovedKey,
 )
+from lictor.registry.model.maintenance.record import Maintenance
 from lictor.registry.model.migration.record import HostBaseline, Migration, NodeOwner
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.promotion import Promotion
@@ -388,6 +390,15 @@ class State:
         self.cluster_format: Table[ClusterFormat] = Table(
             "cluster-format", record=ClusterFormat, key_of=lambda _: ONLY, since=11
         )
+        self.maintenance: Table[Maintenance] = Table(
+            "maintenance",
+            record=Maintenance,
+            key_of=attrgetter("target.key"),
+            indexes={"neighbors": _neighbors},
+            private={"neighbors"},
+            rank=attrgetter("expires_at"),
+            since=14,
+        )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""
         self.lock_delay_ends: list[tuple[int, str]] | None = None
@@ -498,6 +509,12 @@ def mesh_names(row: ServiceInstance) -> Collection[str]:
     return (service.name.lower(),) if service.connect.native else ()
 
 
+def _neighbors(record: Maintenance) -> Collection[tuple[str, str]]:
+    """The lower-cased node and service of an instance in maintenance."""
+    target = record.target
+    return ((target.node.lower(), target.service_name.lower()),) if target.service_id else ()
+
+
 def _session_checks(session: Session) -> Collection[tuple[str, str]]:
     """The checks that a session depends on, as primary keys of the checks table."""
     node = session.node.lower()
@@ -507,7 +524,16 @@ def _session_checks(session: Session) -> Collection[tuple[str, str]]:
 class Transaction:
     """The changes of a batch of log entries. The current entry can be rolled back alone."""
 
-    __slots__ = ("_lock_delays", "_topics", "_topics_before", "changes", "index", "state", "time")
+    __slots__ = (
+        "_lock_delays",
+        "_topics",
+        "_topics_before",
+        "changes",
+        "index",
+        "origin",
+        "state",
+        "time",
+    )
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -515,6 +541,8 @@ class Transaction:
         """The index of the current entry."""
         self.time = state.time
         """The time of the current entry, in nanoseconds since the Unix epoch."""
+        self.origin = SERVER
+        """Who asked for the current entry."""
         self.changes: list[Change] = []
         """The changes of the current entry. Each entry has a list of its own."""
         self._topics: list[Topic] = []

@@ -125,6 +125,19 @@ interface Instance {
   Checks: Check[];
 }
 
+interface Maintenance {
+  KeptBy: "cluster" | "agent";
+  Scope: "node" | "instance" | "service";
+  Node: string;
+  ServiceID: string;
+  ServiceName: string;
+  Reason: string;
+  Author: string;
+  StartedAt: string;
+  EndsAt: string;
+  AbsentSince: string;
+}
+
 interface Session {
   ID: string;
   Name: string;

@@ -22,7 +22,7 @@ from .markup import Place
 _PREFIXES = {
     "kv": ("kv",),
     "session": ("session",),
-    "health": ("health",),
+    "health": ("health", "maintenance"),
     "catalog": ("catalog",),
     "txn": ("txn",),
     "coordinate": ("coordinate",),

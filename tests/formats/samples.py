@@ -99,10 +99,18 @@ def _fields(struct):
     return types.type_info(struct).fields
 
 
+def _literals(kind: types.Type | None) -> Iterator[types.LiteralType]:
+    """The literal types in ``kind``, but not those of a struct's fields."""
+    if isinstance(kind, types.LiteralType):
+        yield kind
+    elif not isinstance(kind, types.StructType):
+        for each in parts(kind):
+            yield from _literals(each)
+
+
 def goals_met(value, kind: types.Type | None = None) -> Iterator[tuple]:
     """The goals that ``value`` shows."""
-    literals = [each for each in (kind, *parts(kind)) if isinstance(each, types.LiteralType)]
-    for literal in literals:
+    for literal in _literals(kind):
         if value in literal.values:
             yield literal.values, value
     if isinstance(value, msgspec.Struct):

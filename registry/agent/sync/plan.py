@@ -16,6 +16,7 @@ import msgspec
 from lictor.registry.agent.local_state import LocalState
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.maintenance.record import target_of
 from lictor.registry.model.records import (
     PASSING,
     SERF_HEALTH,
@@ -83,8 +84,8 @@ def plan(
     """The commands that make ``catalog`` match ``local``: for ``changes``, or for everything.
 
     The cost is linear in ``changes``. A service and up to ``CHECKS_PER_COMMAND`` of its checks
-    share one command. ``serfHealth`` and the servers' own service belong to the leader and are left
-    alone.
+    share one command. ``serfHealth``, the servers' own service and the checks of the cluster's
+    maintenance belong to the servers and are left alone.
     """
     if changes is None:
         changes = Changes(
@@ -151,7 +152,7 @@ def _deregistered(
         known = catalog.checks.get(check_id)
         if known is None or check_id in local.checks or check_id == SERF_HEALTH:
             continue
-        if known.service_id not in gone:
+        if known.service_id not in gone and target_of(known) is None:
             commands.append(DeregisterEntity(node.name, check_id=check_id))
     return commands
 

@@ -20,6 +20,7 @@ from . import (  # noqa: F401
     history,
     hosts,
     kv,
+    maintenance,
     mesh,
     migration,
     prepared_queries,

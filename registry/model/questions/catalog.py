@@ -146,3 +146,10 @@ class ReadCoordinates(Question, frozen=True, tag="ReadCoordinates"):
 
     node: str
     segment: str = ""
+
+
+class ListMaintenance(Question, frozen=True, tag="ListMaintenance"):
+    """What is in maintenance. Value: a list of ``MaintenanceEntry``."""
+
+    node: str = ""
+    """If given, only what now applies to this node and its instances."""

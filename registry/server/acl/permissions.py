@@ -18,6 +18,7 @@ from lictor.registry.acl.permissions import is_allowed, require_any
 from lictor.registry.acl.txn import visible_records
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.maintenance import StartMaintenance
 from lictor.registry.model.responses import Settled
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
@@ -38,7 +39,7 @@ from lictor.registry.rpc.protocol import (
 from lictor.registry.server.operations.declarations import declaration_of
 from lictor.registry.state.commands.sessions import require_session
 from lictor.registry.state.declarations import COMMANDS
-from lictor.registry.state.permissions import catalog
+from lictor.registry.state.permissions import catalog, maintenance
 from lictor.registry.state.permissions.check import (
     PermissionCheck,
     Requirement,
@@ -109,5 +110,7 @@ def authorized_command(acl: PermissionCheck, write: Write) -> AnyCommand:
     command = write.command
     if type(command) is RegisterEntity:
         return catalog.authorized_registration(acl, command, write.origin)
+    if type(command) is StartMaintenance:
+        return maintenance.authorized_start(acl, command)
     COMMANDS[type(command)].acl(acl, command)
     return command

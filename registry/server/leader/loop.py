@@ -39,6 +39,7 @@ from .coordinates import CoordinateBatcher, CoordinateLimits
 from .features import FeatureRoutine
 from .former_ids import FormerIDRecorder
 from .history import HistoryRoutine
+from .maintenance import MaintenanceExpiry
 from .session_ttl import SessionExpiry
 from .stopped_syncs import StoppedSyncs
 from .tombstones import TombstoneReaper
@@ -140,6 +141,7 @@ class LeaderLoop:
             FormerIDRecorder(machine, runtime.clock, submit, lambda: snapshots.recovered_from),
             StoppedSyncs(machine, runtime.clock, submit),
             TombstoneReaper(machine, runtime.clock, submit),
+            MaintenanceExpiry(machine, runtime.clock, submit),
             self._sessions,
             authority,
             tokens,

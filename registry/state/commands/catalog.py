@@ -20,7 +20,7 @@ from lictor.registry.model.records import (
     NodeService,
     ServiceInstance,
 )
-from lictor.registry.state import mesh_addresses, weights
+from lictor.registry.state import maintenance, mesh_addresses, weights
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions import catalog as permissions
 from lictor.registry.state.permissions import claims
@@ -116,7 +116,10 @@ def ensure_node(tx: Transaction, command: RegisterEntity) -> Node:
         for other in list(nodes.by("id", desired.id)):
             if other.name.lower() != desired.name.lower():
                 _give_up_id(tx, other)
-    return tx.put(nodes, desired)
+    node = tx.put(nodes, desired)
+    if tx.state.maintenance.rows:
+        maintenance.follow_node(tx, node)
+    return node
 
 
 def _give_up_id(tx: Transaction, renamed: Node) -> None:
@@ -148,15 +151,21 @@ def ensure_service(tx: Transaction, node: Node, service: NodeService) -> None:
     new = tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
     virtual_ips.follow_instances(tx, old, new, mode=service.proxy.mode)
     mesh_addresses.follow_instance(tx, old, new)
+    if tx.state.maintenance.rows:
+        maintenance.follow_instance(tx, old, new)
 
 
 def ensure_check(tx: Transaction, node: Node, check: HealthCheck) -> None:
     """Upsert the check, with the fields that it inherits from its service instance.
 
     Raises:
-        Refused: it names an unknown instance.
+        Refused: it names an unknown instance, or a caller would let a maintenance pass.
     """
     state = tx.state
+    if state.maintenance.rows and _is_held(
+        tx, node.name.lower(), check.check_id, is_harmless=check.status == CRITICAL
+    ):
+        return
     if check.service_id:
         row = state.services.rows.get((node.name.lower(), check.service_id))
         if row is None:
@@ -176,14 +185,41 @@ def remove_service(tx: Transaction, node: str, service_id: str) -> None:
     """Remove an instance and its checks; ``node`` is lower-cased."""
     state = tx.state
     for check in list(state.checks.by("instance", (node, service_id))):
-        remove_check(tx, node, check.check_id)
+        _delete_check(tx, node, check.check_id)
     if (old := tx.delete(state.services, (node, service_id))) is not None:
         virtual_ips.follow_instances(tx, old)
         mesh_addresses.follow_instance(tx, old, None)
+        if state.maintenance.rows:
+            maintenance.follow_instance(tx, old, None)
 
 
 def remove_check(tx: Transaction, node: str, check_id: str) -> None:
-    """Remove a check and invalidate the sessions that depend on it; ``node`` is lower-cased."""
+    """Remove a check, unless it stands for a maintenance; ``node`` is lower-cased.
+
+    Raises:
+        Refused: a caller would remove the check of a maintenance.
+    """
+    if not (tx.state.maintenance.rows and _is_held(tx, node, check_id)):
+        _delete_check(tx, node, check_id)
+
+
+def _is_held(tx: Transaction, node: str, check_id: str, *, is_harmless: bool = False) -> bool:
+    """Whether a write must leave this check alone, because it stands for a maintenance.
+
+    A caller of the API is refused. An agent of format 13 removes each check that it does not know,
+    and would take a refusal for a fault, so a sync succeeds without effect.
+    """
+    record = maintenance.holder_of(tx.state, node, check_id)
+    if record is not None and tx.origin.address and not is_harmless:
+        raise Refused(
+            f'the check "{check_id}" stands for a maintenance; end that with '
+            f"`{record.target.ending_command}`"
+        )
+    return record is not None
+
+
+def _delete_check(tx: Transaction, node: str, check_id: str) -> None:
+    """Remove a check, and invalidate the sessions that depend on it."""
     if tx.delete(tx.state.checks, (node, check_id)) is not None:
         _end_sessions(tx, node, check_id)
 
@@ -194,11 +230,13 @@ def remove_node(tx: Transaction, node: str) -> None:
     for row in list(state.services.by("node", node)):
         remove_service(tx, node, row.service.id)
     for check in list(state.checks.by("node", node)):
-        remove_check(tx, node, check.check_id)
+        _delete_check(tx, node, check.check_id)
     for session in list(state.sessions.by("node", node)):
         invalidate(tx, session)
     coordinates.forget(tx, node)
     tx.delete(state.nodes, node)
+    if state.maintenance.rows:
+        maintenance.follow_removed_node(tx, node)
 
 
 def _end_sessions(tx: Transaction, node: str, check_id: str) -> None:

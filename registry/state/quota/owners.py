@@ -26,6 +26,7 @@ _CATEGORIES: Final[dict[str, Category]] = {
     "checks": "catalog",
     "coordinates": "catalog",
     "virtual-addresses": "catalog",
+    "maintenance": "catalog",
     "sessions": "sessions",
     "acl-tokens": "acl",
     "acl-policies": "acl",

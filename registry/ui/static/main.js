@@ -19,6 +19,7 @@ import { createIntention, intention } from "./views/intentions/detail.js";
 import { explain } from "./views/intentions/explain.js";
 import { intentionList } from "./views/intentions/list.js";
 import { kv } from "./views/kv/pages.js";
+import { maintenanceList } from "./views/maintenance.js";
 import { node, nodeList } from "./views/nodes.js";
 import { proxies } from "./views/proxies.js";
 import { servers } from "./views/servers.js";
@@ -36,6 +37,7 @@ const ROUTES = [
   ["services/:/*", service],
   ["nodes", nodeList],
   ["nodes/:/*", node],
+  ["maintenance", maintenanceList],
   ["kv/*", kv],
   ["topology", topology],
   ["intentions", intentionList],

@@ -126,7 +126,7 @@ def test_maint_begins_and_ends(lictor, agent):
     assert lictor("maint", "-enable", "-reason=a b").stdout == "Node maintenance is now enabled\n"
     output = lictor("maint", "-disable", "-service=w").stdout
     assert output == 'Service maintenance is now disabled for "w"\n'
-    assert agent.requests == [
+    assert [each for each in agent.requests if not each.startswith("GET")] == [
         "PUT /v1/agent/maintenance?enable=true&reason=a+b",
         "PUT /v1/agent/service/maintenance/w?enable=false",
     ]

@@ -786,3 +786,45 @@ def test_a_pod_without_a_port_is_a_client(tab, api):
     tab.shows("1 client running")
     tab.click("feed")
     expect(tab.main.locator("tbody")).to_contain_text("feedclient")
+
+
+def test_a_team_takes_out_its_instances_and_is_asked_before_the_last(tab, api):
+    for node in ("till-a", "till-b"):
+        api.register(node, {"Service": "till", "ID": "till-1", "Port": 80})
+
+    def healthy():
+        return [each["Node"]["Node"] for each in api("GET", "health/service/till?passing")]
+
+    tab.go("nodes/till-a")
+    tab.shows("needs node:write")
+    tab.go("services/till/instances/till-a/till-1")
+    tab.click("Start maintenance")
+    tab.dialog.get_by_label("Reason").fill(f"new disk {HOSTILE}")
+    tab.dialog.get_by_label("Ends").select_option("4h")
+    look_at(tab, "maintenance-start")
+    tab.confirm("Start maintenance")
+    tab.shows("new disk", "Payments team", "in 4 hours")
+    assert healthy() == ["till-b"]
+
+    tab.go("services/till/instances")
+    tab.shows("till-1 on till-a")
+    look_at(tab, "maintenance-of-a-service")
+    tab.click("Start maintenance")
+    tab.confirm("Start maintenance")
+    expect(tab.dialog).to_contain_text("no healthy instance")
+    assert healthy() == ["till-b"]
+    tab.confirm("Take it out anyway")
+    tab.shows("All of till")
+    assert healthy() == []
+
+    tab.go("maintenance")
+    tab.shows("All of till", "till-1 on till-a")
+    look_at(tab, "maintenance")
+    tab.click("End")
+    tab.confirm("End maintenance")
+    tab.lacks("All of till")
+    tab.click("End")
+    expect(tab.dialog).to_contain_text("lictor maint -disable -node=till-a -service=till-1")
+    tab.confirm("End maintenance")
+    tab.shows("Nothing is in maintenance")
+    assert healthy() == ["till-a", "till-b"]

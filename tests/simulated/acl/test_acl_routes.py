@@ -128,6 +128,7 @@ async def create_objects(cluster):
     )
     await asyncio.sleep(40.0)  # until coordinates and flows are written
 
+    await cluster.manage("PUT", "/v1/lictor/maintenance", {"ServiceName": NAME, "Force": True})
     adoption = adoption_body(cluster.world.host("s0").runtime.clock.wall(), NAME, "former")
     await cluster.manage("PUT", "/v1/lictor/hosts/adopt", adoption)
     await cluster.apply(SetHostStatuses("dc1", (HostStatus(name=NAME),)))

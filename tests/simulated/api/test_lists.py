@@ -107,6 +107,9 @@ async def fill(user):
         ):
             own = {"ID": f"{name}-{service['Name']}", "Port": 1}
             await user.put("/agent/service/register", {**service, **own})
+        await user.put("/lictor/maintenance", {
+            "Node": "s0", "ServiceID": f"{name}-far", "Force": True,
+        })  # fmt: skip
         await user.put(f"/kv/{name}", b"")
         await user.put(f"/event/fire/{name}", b"")
         await user.entry("service-defaults", name)

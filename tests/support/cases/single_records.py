@@ -58,6 +58,11 @@ from lictor.registry.model.commands.kv import (
     SetKey,
     UnlockKey,
 )
+from lictor.registry.model.commands.maintenance import (
+    EndMaintenance,
+    ExpireMaintenance,
+    StartMaintenance,
+)
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     DeleteIntention,
@@ -72,6 +77,7 @@ from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuer
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.commands.txn import ApplyOperations, GetNode, KeyOperation
 from lictor.registry.model.hosts import HostStatus
+from lictor.registry.model.maintenance.record import Target
 from lictor.registry.model.questions.acl import (
     IsBootstrapOpen,
     ListBindingRules,
@@ -89,6 +95,7 @@ from lictor.registry.model.questions.acl import (
 from lictor.registry.model.questions.catalog import (
     DumpNode,
     FindAddress,
+    ListMaintenance,
     ListNodeServices,
     NodeChecks,
     NodeServices,
@@ -207,6 +214,7 @@ class Subject:
             ReadCoordinates, ReadAuthMethod, ListBindingRules, ServiceInstances,
             ServiceHealth, ReadNode, ReadVirtualAddress, NodeServices, ListNodeServices,
             NodeChecks, ServiceChecks, DumpNode, MatchIntentions, ListGatewayServices,
+            ListMaintenance,
             DumpGateway, GatewayIntentions, ExplainQuery, ExecuteQuery, NodeSessions,
         )  # fmt: skip
         by_id = (
@@ -277,6 +285,11 @@ class Subject:
             CopyPolicies((self.policy,)),
             CopyRoles((self.role,)),
             CopyTokens((self.token,)),
+            StartMaintenance(Target(name), force=True),
+            StartMaintenance(Target(name, name), force=True),
+            StartMaintenance(Target(service_name=name), duration=3600 * SECOND),
+            ExpireMaintenance(Target(service_name=name)),
+            *map(EndMaintenance, (Target(name), Target(name, name), Target(service_name=name))),
             DeregisterEntity(name, check_id=name),
             DeregisterEntity(name, service_id=name),
             DeregisterEntity(name),
@@ -312,6 +325,7 @@ class Subject:
             f"{key}?to={index}": "lictor/rollback/kv/{key}",
             f"service-defaults/{name}": "config/{entry} lictor/history/config/{entry}",
             f"?name={name}.service.consul": "lictor/dns/explain",
+            f"?node={name}": "lictor/maintenance",
             "?resource=key&access=read": "lictor/acl/explain",
             "": """acl/token/self connect/ca/roots connect/ca/configuration status/leader
                 agent/connect/ca/roots operator/autopilot/configuration""",

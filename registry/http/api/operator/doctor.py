@@ -144,6 +144,7 @@ async def _read_facts(
         now=context.runtime.clock.wall(),
         node=config.node_name,
         datacenter=config.datacenter,
+        is_remote=context.is_remote,
         datacenters=datacenters,
         authorizer=authorizer,
         agents=agents,

@@ -16,6 +16,7 @@ const MENU = {
   Registry: [
     ["services", "Services", "s"],
     ["nodes", "Nodes", "n"],
+    ["maintenance", "Maintenance", "m"],
     ["kv", "Key/Value", "k"],
   ],
   Mesh: [

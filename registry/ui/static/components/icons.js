@@ -5,6 +5,7 @@ import { svg } from "../core/dom.js";
 const PATHS = {
   services: "M8 1.5 14 4.75v6.5L8 14.5 2 11.25v-6.5zM2 4.75 8 8l6-3.25M8 8v6.5",
   nodes: "M2 3h12v8H2zM5.5 14h5M8 11v3",
+  maintenance: "M8 1.75a6.25 6.25 0 1 0 0 12.5 6.25 6.25 0 0 0 0-12.5M6.5 5.5v5M9.5 5.5v5",
   kv: "M2 3h4.5L8 5h6v8H2z",
   topology: "M1.5 6.5h3v3h-3zM11.5 2h3v3h-3zM11.5 11h3v3h-3zM4.5 8c4 0 3-4.5 7-4.5M4.5 8c4 0 3 4.5 7 4.5",
   intentions: "M2 5h11M10.5 2.5 13 5l-2.5 2.5M14 11H3M5.5 8.5 3 11l2.5 2.5",

@@ -42,6 +42,9 @@ export const nodes = { path: "internal/ui/nodes", needs: "node:read" };
 /** @type {(name: string) => Source<NodeDump | null>} */
 export const node = (name) => ({ path: `internal/ui/node/${name}`, missing: null, needs: "node:read" });
 
+/** @type {Source<Maintenance[]>} */
+export const maintenance = { path: "lictor/maintenance", needs: "node:read or service:read" };
+
 /** @type {(name: string) => Source<Session[]>} */
 export const sessions = (name) => ({ path: `session/node/${name}`, needs: "session:read", fallback: [] });
 

@@ -10,6 +10,7 @@ import { table } from "../components/table.js";
 import { sameName } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import * as sources from "../core/sources.js";
+import { maintenanceButton, maintenanceOf } from "./maintenance.js";
 import { addressOf, openMark, sidecarFinder } from "./service.js";
 import { instanceLink, serviceLink } from "./services.js";
 
@@ -37,13 +38,16 @@ function proxySections(proxy) {
 
 /** @type {View} */
 export function instance(signal, name, node, id) {
+  const target = { Node: node, ServiceID: id, ServiceName: name };
   return [
     heading(id, {
       parents: [
         ["Services", to(["services"])],
         [name, to(["services", name, "instances"])],
       ],
+      actions: maintenanceButton(signal, target),
     }),
+    maintenanceOf(signal, target),
     live(signal, [sources.instances(name), sources.sidecars(name)], (instances, proxies) => {
       const onNode = instances.filter((each) => sameName(each.Node.Node, node));
       const found =

@@ -11,6 +11,7 @@ import { h } from "../core/dom.js";
 import { count, hostPort, number } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
+import { maintenanceButton, maintenanceOf } from "./maintenance.js";
 import { instanceLink, serviceLink } from "./services.js";
 import { sessionTable } from "./sessions.js";
 
@@ -72,7 +73,8 @@ export function nodeList(signal) {
 /** @type {View} */
 export function node(signal, name) {
   return [
-    heading(name, { parents: [["Nodes", to(["nodes"])]] }),
+    heading(name, { parents: [["Nodes", to(["nodes"])]], actions: maintenanceButton(signal, { Node: name }) }),
+    maintenanceOf(signal, { Node: name }),
     live(signal, [sources.node(name), sources.sessions(name)], (found, sessions) => {
       if (!found) return empty("Node not found", "It may have left the cluster.");
       const checks = Map.groupBy(found.Checks ?? [], (check) => check.ServiceID);

@@ -15,6 +15,7 @@ import * as sources from "../core/sources.js";
 import { dns } from "./dns.js";
 import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
+import { maintenanceButton, maintenanceOf } from "./maintenance.js";
 import { routing } from "./routing.js";
 import { instanceLink } from "./services.js";
 import { statusHeader } from "./status/header.js";
@@ -57,7 +58,11 @@ export function service(signal, name, tab) {
     ),
     view(signal, name),
   ];
-  const actions = [dashboard(name), linkButton("Config entries", to(["config"], { filter: name }))];
+  const actions = [
+    dashboard(name),
+    linkButton("Config entries", to(["config"], { filter: name })),
+    maintenanceButton(signal, { ServiceName: name }),
+  ];
   return [
     heading(name, { parents: [["Services", to(["services"])]], actions }),
     statusHeader(signal, name, { collapsed: tab === "tap" }),
@@ -104,6 +109,7 @@ export function sidecarFinder(proxies) {
 /** @type {View} */
 function instances(signal, name) {
   return [
+    maintenanceOf(signal, { ServiceName: name }),
     toolbar("Search by ID, version, node, address or tag", healthChoice()),
     live(signal, [sources.instances(name), sources.sidecars(name), sources.jobs(name)], (served, proxies, jobs) => {
       const found = [...served, ...jobs];

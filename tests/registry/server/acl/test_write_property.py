@@ -48,6 +48,7 @@ from lictor.registry.model.commands.kv import (
     UnlockKey,
 )
 from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.maintenance import EndMaintenance, StartMaintenance
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     DeleteIntention,
@@ -68,6 +69,7 @@ from lictor.registry.model.commands.txn import (
     Operation,
     ServiceOperation,
 )
+from lictor.registry.model.maintenance.record import Target, target_of
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.acl.enforcer import track
 from lictor.registry.server.acl.permissions import authorized_command
@@ -220,6 +222,12 @@ def a_registration(rng):
     )
 
 
+def a_target(rng):
+    name = rng.choice(NODES)
+    instance, whole = Target(name, rng.choice(INSTANCES)), Target(service_name=rng.choice(SERVICES))
+    return rng.choice((Target(name), instance, whole))
+
+
 def a_session(rng):
     made = session(
         rng.choice(UUIDS),
@@ -304,6 +312,8 @@ GENERATORS = {
     DeregisterEntity: lambda g: DeregisterEntity(
         g.choice(NODES), g.choice(("", "", *INSTANCES)), g.choice(("", *CHECKS))
     ),
+    StartMaintenance: lambda g: StartMaintenance(a_target(g), force=True),
+    EndMaintenance: lambda g: EndMaintenance(a_target(g)),
     SetKey: lambda g: SetKey(*key_and_value(g)),
     CompareAndSetKey: lambda g: CompareAndSetKey(*key_and_value(g), 0),
     LockKey: lambda g: LockKey(*key_and_value(g), g.choice(UUIDS)),
@@ -418,6 +428,10 @@ class Change:
                 return self.writes("service", instance.service.name)
             case "checks":
                 return self.writes("node", state["nodes"][key[0]].name)
+            case "maintenance" if key[0] == "node":
+                return self.writes("node", record.target.node)
+            case "maintenance":
+                return self.writes("service", record.target.service_name)
             case "kv" | "purged":
                 return self.writes("key", key)
             case "purged entries":
@@ -467,6 +481,10 @@ class Change:
     def is_cascade(self, table, key, old, new):
         """The cascades that ``acl-enforcement.md`` lists."""
         match table:
+            case "checks" if target_of(new or old):
+                return True  # it follows a record; `test_maintenance.py` holds it to that
+            case "maintenance" if old and new and old.absent_since != new.absent_since:
+                return old.target == new.target
             case "services" | "checks" | "coordinates" if self.removed_by_node(key[0], new):
                 return table != "services" or new is None or self.is_recreated(table, key, new)
             case "sessions":

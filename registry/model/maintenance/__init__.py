@@ -1,0 +1,1 @@
+"""Maintenance that the servers keep, as opposed to the maintenance mode of one agent."""
