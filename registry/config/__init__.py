@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from lictor.registry.errors import InvalidConfig
+from lictor.runtime.credentials import decode_secret
 from lictor.runtime.interfaces import uuid4
 
 from . import sources, validation
@@ -19,6 +21,7 @@ from .debug import debug_config
 from .ignored_settings import no_effect, warn_about_ignored
 from .legacy import migrate
 from .ranges import within_ranges
+from .secrets.files import ReadSecret, read_secrets, stand_in
 from .templates import InterfaceAddress, Interfaces
 from .unused_settings import unused_settings
 from .warnings import notices
@@ -46,6 +49,10 @@ def _no_interfaces() -> Sequence[InterfaceAddress]:
     return ()
 
 
+def _no_file(path: Path) -> bytes:
+    raise FileNotFoundError(path)
+
+
 def load(
     *,
     files: Sequence[Path] = (),
@@ -60,6 +67,8 @@ def load(
     rng: Random,
     interfaces: Interfaces = _no_interfaces,
     defaults: Callable[[Mapping[str, Any]], Mapping[str, object]] = lambda _: {},
+    read_secret: ReadSecret | None = None,
+    is_other_host: bool = False,
 ) -> Loaded:
     """Reads, merges and validates all sources. Later sources override earlier ones.
 
@@ -76,6 +85,9 @@ def load(
         rng: Generates the node ID in dev mode, which does not persist one.
         interfaces: Returns the host's addresses, ``lo`` included.
         defaults: Takes the merged sources, and returns the values below them, like ``flags``.
+        read_secret: Reads the file of a secret; by default through ``read``.
+        is_other_host: Whether to look at nothing of this host but the sources. The result has
+            stand-ins for addresses and secrets, so it serves only for checking.
 
     Raises:
         InvalidConfig: a source is unreadable or the result is invalid.
@@ -101,13 +113,17 @@ def load(
         given = sources.merge(given, layer)
     _refuse_two_uis(given)
     migrate(given, warn=warnings.append)
+    if is_other_host:
+        read, read_secret = _no_file, stand_in
+    given = deepcopy(given)  # it shares blocks with the caller's flags
+    read_secrets(given, read_secret or (lambda path: decode_secret(read(path))))
     warn_about_ignored(given, sources.FILE, warn=warnings.append)
     merged = sources.from_flags(DEV if dev else defaults(given))
     config = build(
         sources.merge(merged, given),
         dev=dev,
         hostname=hostname,
-        interfaces=interfaces,
+        interfaces=None if is_other_host else interfaces,
         problems=problems,
     )
     if dev and not config.node_id:

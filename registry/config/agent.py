@@ -149,8 +149,9 @@ class AgentConfig(Section, frozen=True):
     file_relative_paths: Annotated[
         bool,
         Key(
-            "In this file, `data_dir`, `consul_data_dir`, `log_file`, `pid_file`, `enroll_file` "
-            "and the paths under `tls` are relative to its directory, not to the working directory."
+            "In this file, `data_dir`, `consul_data_dir`, `log_file`, `pid_file`, `enroll_file`, "
+            "the files of secrets and the paths under `tls` are relative to its directory, not to "
+            "the working directory."
         ),
     ] = False
     pid_file: Annotated[str, Key("Write the process id here.")] = ""
@@ -223,7 +224,16 @@ class AgentConfig(Section, frozen=True):
     ] = 0.0
 
     # Gossip
-    encrypt: Annotated[str, Key("Gossip and RPC key: 16, 24 or 32 bytes in base64.")] = ""
+    encrypt: Annotated[
+        str,
+        Key(
+            "Gossip and RPC key: 16, 24 or 32 bytes in base64. A reload "
+            "[installs a new one](membership.md#a-changed-key-at-a-reload)."
+        ),
+    ] = ""
+    encrypt_file: Annotated[
+        str, Key("A [file](#secrets-in-files) with `encrypt`.", reload=True)
+    ] = ""
     encrypt_verify_incoming: Annotated[bool, Key("Reject gossip and RPC without the key.")] = True
     encrypt_verify_outgoing: Annotated[bool, Key("Always use the key for gossip and RPC.")] = True
     disable_keyring_file: Annotated[bool, Key("Keep keys in memory only.")] = False
@@ -354,6 +364,12 @@ class AgentConfig(Section, frozen=True):
         default_factory=dict
     )
     experiments: Annotated[tuple[str, ...], ignored("Lictor has no experiments.")] = ()
+    feature_gates: Annotated[dict[str, Any], ignored("Lictor has no feature gates.")] = field(
+        default_factory=dict
+    )
+    token_dirs: Annotated[
+        str, ignored("Vault's credentials come only from files that `connect.ca_config` names.")
+    ] = ""
     federation_state_anti_entropy_sync_interval: Annotated[
         Duration, ignored("Federation through mesh gateways is not built.")
     ] = 0.0

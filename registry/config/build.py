@@ -18,7 +18,7 @@ from .agent import AgentConfig, Listen, Listeners, Timings
 from .keys import Section, fields
 from .legacy import lookup, put
 from .schema import ListOf
-from .templates import Interfaces, InvalidAddress
+from .templates import Interfaces, InvalidAddress, fill_for_other_host, stand_in_address
 
 DEV: Final[Mapping[str, object]] = {
     "bind_addr": "127.0.0.1",
@@ -49,10 +49,12 @@ def build(
     *,
     dev: bool,
     hostname: str,
-    interfaces: Interfaces,
+    interfaces: Interfaces | None,
     problems: Sequence[str],
 ) -> AgentConfig:
     """Builds the configuration. May modify ``merged``. ``problems`` were found in its sources.
+
+    ``interfaces`` is ``None`` for another host, whose addresses get stand-ins.
 
     Raises:
         InvalidConfig: durations, addresses or ports are invalid; the message lists all of them.
@@ -194,9 +196,12 @@ def _address_error(setting: str) -> type[InvalidConfig]:
 class _Resolver:
     """Resolves the addresses of one configuration to IP addresses."""
 
-    def __init__(self, config: AgentConfig, interfaces: Interfaces, errors: list[str]) -> None:
+    def __init__(
+        self, config: AgentConfig, interfaces: Interfaces | None, errors: list[str]
+    ) -> None:
         self._config = config
-        self._interfaces = interfaces
+        self._is_other_host = interfaces is None
+        self._interfaces: Interfaces = interfaces or tuple
         self._errors = errors
 
     def resolve(self) -> dict[str, Any]:
@@ -239,9 +244,14 @@ class _Resolver:
             filled = [self._expand(path, text) for text in given]
         return tuple(address for addresses in filled for address in addresses)
 
+    def _with_stand_ins(self, path: str, text: str) -> str:
+        if not self._is_other_host:
+            return text
+        return fill_for_other_host(text, is_ipv6=path.endswith("_ipv6"))
+
     def _expand(self, path: str, text: str) -> list[str]:
         try:
-            return expand(text, self._interfaces)
+            return expand(self._with_stand_ins(path, text), self._interfaces)
         except InvalidAddress as error:
             self._errors.append(f"{path}: {error}")
             return []
@@ -274,7 +284,7 @@ class _Resolver:
             self._errors.append(f"{path} takes an IP address, not a Unix socket")
             return ""
         try:
-            return one_ip(text, self._interfaces)
+            return one_ip(self._with_stand_ins(path, text), self._interfaces)
         except InvalidAddress as error:
             self._errors.append(f"{path}: {error}")
             return ""
@@ -309,6 +319,8 @@ class _Resolver:
             return lan or bind
         if not is_any(bind):
             return bind
+        if self._is_other_host:
+            return stand_in_address(bind, is_ipv6=":" in bind)
         try:
             return detect_advertised(bind, self._interfaces)
         except InvalidAddress as error:

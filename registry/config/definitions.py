@@ -14,6 +14,7 @@ from lictor.connect.records import Expose, ExposePath, Record, UpstreamDefinitio
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.durations import Duration
 from lictor.registry.compat.struct_types import fields, without_none
+from lictor.registry.errors import InvalidConfig
 from lictor.registry.model.definitions import (
     CheckDefinition,
     ConnectDefinition,
@@ -22,6 +23,7 @@ from lictor.registry.model.definitions import (
 )
 
 from .keys import KINDS, OBSOLETE, Key, ignored, refused
+from .legacy import lookup
 from .schema import Kind, ListOf, MapOf, Shape
 
 _KINDS: Final = KINDS | {Duration: "duration", dict[str, tuple[str, ...]]: "headers"}
@@ -67,6 +69,8 @@ def _not_built(feature: unsupported.Feature) -> Key:
 _NAMESPACES: Final = _not_built(unsupported.NAMESPACES)
 _PARTITIONS: Final = _not_built(unsupported.PARTITIONS)
 _TENANCY: Final = {"namespace": _NAMESPACES, "partition": _PARTITIONS}
+_SERVICE_KEYS: Final = {**_TENANCY, "ai": refused("AI services are not built.", unless=({},))}
+_PATH: Final = "string"
 _EXPOSED: Final = ignored("Use `proxy.expose.checks`.", unless=("",))
 
 _CHECK_KEYS: Final[dict[str, Key]] = {
@@ -75,7 +79,7 @@ _CHECK_KEYS: Final[dict[str, Key]] = {
     "proxy_http": _EXPOSED,
     "proxy_grpc": _EXPOSED,
 }
-CHECK: Final = _shape(CheckDefinition, keys=_CHECK_KEYS)
+CHECK: Final = _shape(CheckDefinition, keys=_CHECK_KEYS, token_file=_PATH)
 CHECK.api_names["script_args"] = "Args"
 
 _SERVICE_CHECK: Final = _shape(
@@ -113,15 +117,19 @@ _PROXY: Final = _shape(
 )
 _SIDECAR: Final = _shape(
     ServiceDefinition,
-    keys=_TENANCY,
+    keys=_SERVICE_KEYS,
     api_only=("connect",),
+    ai="any",
+    token_file=_PATH,
     check=_SERVICE_CHECK,
     checks=ListOf(_SERVICE_CHECK),
     proxy=_PROXY,
 )
 SERVICE: Final = _shape(
     ServiceDefinition,
-    keys=_TENANCY,
+    keys=_SERVICE_KEYS,
+    ai="any",
+    token_file=_PATH,
     check=_SERVICE_CHECK,
     checks=ListOf(_SERVICE_CHECK),
     proxy=_PROXY,
@@ -130,7 +138,13 @@ SERVICE: Final = _shape(
 
 
 def service(definition: dict[str, Any]) -> dict[str, Any]:
-    """A decoded service definition with the API's names, less the unimplemented keys."""
+    """A decoded service definition with the API's names, less the unimplemented keys.
+
+    Raises:
+        InvalidConfig: it has a ``token_file``, which an agent has read and removed by now.
+    """
+    if definition.get("token_file") or lookup(definition, "connect.sidecar_service.token_file"):
+        raise InvalidConfig("only an agent's configuration takes token_file; give -token-file")
     renamed: dict[str, Any] = _renamed(definition, SERVICE)
     return renamed
 

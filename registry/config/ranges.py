@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from lictor.registry.compat import durations
+from lictor.registry.limits.input_limits import BODY
 
 from .agent import AgentConfig
 from .keys import Section, Setting, table
@@ -34,6 +35,7 @@ _POSITIVE: Final = (
     "default_query_time",
     "dns_config.recursor_timeout",
     "gossip_",
+    "limits.http_max_request_body_size",
     "limits.https_handshake_timeout",
     "limits.rpc_handshake_timeout",
     "limits.rpc_max_burst",
@@ -52,6 +54,7 @@ _BOUNDS: Final = {
     "acl.token_ttl": (1, inf),
     "default_query_time": (0, 600),
     "max_query_time": (0, 600),
+    "limits.http_max_request_body_size": (1, BODY.maximum),
     "dns_config.udp_answer_limit": (1, 8),
     "dns_config.node_ttl": (0, _MAX_INT32),
     "dns_config.service_ttl": (0, _MAX_INT32),

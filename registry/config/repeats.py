@@ -107,7 +107,7 @@ def _wider_mode(lost: str, kept: str) -> bool:
 
 _WIDENS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     r"acl\.(enabled|enable_key_list_policy)|auto_encrypt\.tls|disable_remote_exec": _turned_off,
-    r"encrypt|encrypt_verify_\w+|tls\.\w+\.verify_\w+": _turned_off,
+    r"encrypt|encrypt_file|encrypt_verify_\w+|tls\.\w+\.verify_\w+": _turned_off,
     r"enable_(local_)?script_checks|enable_debug|auto_encrypt\.allow_tls": _turned_on,
     r"disable_http_unprintable_char_filter|disable_kv_key_validation": _turned_on,
     r"acl\.(default|down)_policy|default_intention_policy": _allows_more,

@@ -5,6 +5,8 @@ from typing import Annotated, Any, Final
 
 from msgspec import field
 
+from lictor.registry.limits.input_limits import BODY
+
 from .keys import ENTERPRISE, OBSOLETE, Duration, Key, Section, Size, ignored, refused
 
 _CIRCONUS: Final = ignored("Metrics are not sent to Circonus.")
@@ -181,9 +183,16 @@ class Limits(Section, frozen=True):
             reload=True,
         ),
     ] = 4096
+    http_max_request_body_size: Annotated[
+        int,
+        Key("Maximum bytes of a request's body, up to 8 MiB. KV and snapshots have other limits."),
+    ] = BODY.maximum
     https_handshake_timeout: Annotated[Duration, Key("TLS handshake timeout.")] = 5.0
     rpc_handshake_timeout: Annotated[Duration, Key("RPC handshake timeout.")] = 5.0
     rpc_max_conns_per_client: Annotated[int, Key("RPC connections per IP.", reload=True)] = 100
+    rpc_max_header_bytes: Annotated[
+        int, ignored("RPC has its own limits on the size of a frame.")
+    ] = 512
     rpc_client_timeout: Annotated[
         Duration, ignored("Pings detect a server that has stopped answering.")
     ] = 60.0

@@ -31,6 +31,24 @@ class ACLTokens(Section, frozen=True):
     config_file_service_registration: Annotated[
         str, Key("For services and checks in files.", reload=True)
     ] = ""
+    initial_management_file: Annotated[
+        str, Key("A [file](#secrets-in-files) with `initial_management`.")
+    ] = ""
+    default_file: Annotated[
+        str, Key("A [file](#secrets-in-files) with `default`.", reload=True)
+    ] = ""
+    agent_file: Annotated[str, Key("A [file](#secrets-in-files) with `agent`.", reload=True)] = ""
+    agent_recovery_file: Annotated[
+        str, Key("A [file](#secrets-in-files) with `agent_recovery`.", reload=True)
+    ] = ""
+    replication_file: Annotated[
+        str, Key("A [file](#secrets-in-files) with `replication`.", reload=True)
+    ] = ""
+    dns_file: Annotated[str, Key("A [file](#secrets-in-files) with `dns`.", reload=True)] = ""
+    config_file_service_registration_file: Annotated[
+        str,
+        Key("A [file](#secrets-in-files) with `config_file_service_registration`.", reload=True),
+    ] = ""
     managed_service_provider: Annotated[tuple[dict[str, Any], ...], ENTERPRISE] = ()
 
     # secrets stay out of tracebacks and logs
@@ -103,6 +121,7 @@ class TLSDefaults(Section, frozen=True):
     key_file: Annotated[str, Key("Its private key, PEM.", reload=True)] = ""
     tls_min_version: Annotated[str, Key("`TLSv1_0` to `TLSv1_3`.")] = "TLSv1_2"
     tls_cipher_suites: Annotated[str, Key("Comma-separated suites, below TLS 1.3.")] = ""
+    tls_ecdh_curves: Annotated[str, refused("The curves of TLS cannot be chosen.")] = ""
     verify_incoming: Annotated[bool, Key("Require client certificates.")] = False
     verify_outgoing: Annotated[bool, Key("Require TLS and verify servers.")] = False
     verify_server_hostname: Annotated[

@@ -20,6 +20,7 @@ from .ignored_settings import no_effect
 from .legacy import LEGACY, lookup, put, take
 from .repeats import drops_restriction, repeats_in
 from .schema import Kind, ListOf, MapOf, Shape, shape_of
+from .secrets.files import file_settings
 
 FORMATS: Final = ("hcl", "json")
 
@@ -89,18 +90,23 @@ def collect(
             settings = parse(
                 content, source=name, kind=kind, warn=warn, refuses_repeats=refuses_repeats
             )
-            if settings.get("file_relative_paths"):
-                _anchor(settings, Path(name).absolute().parent)
+            anchor(settings, name)
             found.append((name, settings))
     return found
 
 
-def _anchor(settings: dict[str, Any], directory: Path) -> None:
-    """Resolves the relative paths of one file against ``directory``."""
+def anchor(settings: dict[str, Any], file: str) -> None:
+    """Resolves the relative paths in the ``settings`` of ``file``, if they ask for that."""
+    if not settings.get("file_relative_paths"):
+        return
+    directory = Path(file).absolute().parent
     for setting in _PATHS:
         if value := lookup(settings, setting):
             slash = "/" if value.endswith("/") else ""  # which makes log_file a directory
             put(settings, setting, f"{directory / value}{slash}")
+    for secret in file_settings(settings):
+        if (value := secret.block[secret.file_key]) and isinstance(value, str):
+            secret.block[secret.file_key] = str(directory / value)
 
 
 def path_format(name: str) -> str | None:

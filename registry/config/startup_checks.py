@@ -45,7 +45,8 @@ def _problems(config: AgentConfig) -> Iterator[str]:
     if config.node_id and not _UUID.fullmatch(config.node_id):
         yield f'node_id "{config.node_id}" is not a UUID; leave it out to have one generated'
     if config.encrypt and len(base64.b64decode(config.encrypt)) not in KEY_SIZES:
-        yield "encrypt needs a key of 16, 24 or 32 bytes; `lictor keygen` makes one"
+        source = f"encrypt_file {config.encrypt_file}" if config.encrypt_file else "encrypt"
+        yield f"{source} needs a key of 16, 24 or 32 bytes; `lictor keygen` makes one"
     low, high = PROTOCOLS
     if not low <= config.protocol <= high:
         yield f"protocol is {config.protocol}; use {low} to {high}, or leave it out"

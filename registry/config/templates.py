@@ -10,6 +10,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from lictor.registry.errors import RegistryError
 
@@ -66,16 +67,42 @@ _WORD: Final = re.compile(r"\s*(?:\"(?P<quoted>(?:\\.|[^\"\\])*)\"|`(?P<raw>[^`]
 _BARS: Final = re.compile(r"((?:\"(?:\\.|[^\"\\])*\"|`[^`]*`|[^|\"`])+)")
 
 
+_SAMPLE: Final = InterfaceAddress("eth0", "10.0.0.1")
+
+
 def fill(text: str, interfaces: Interfaces) -> str:
     """Expands the templates in ``text``.
 
     Raises:
         InvalidAddress: a template cannot be expanded.
     """
+    return _substitute(text, lambda match: _run(match["pipe"], interfaces))
+
+
+def fill_for_other_host(text: str, *, is_ipv6: bool) -> str:
+    """Checks the templates in ``text``, and replaces each with an address that stands for it.
+
+    Equal templates get equal addresses. Raises InvalidAddress.
+    """
 
     def one(match: re.Match[str]) -> str:
+        _run(match["pipe"], lambda: [_SAMPLE], keeps_all=True)
+        is_bracketed = text.endswith("[", 0, match.start())
+        return stand_in_address(match["pipe"].strip(), is_ipv6=is_ipv6 or is_bracketed)
+
+    return _substitute(text, one)
+
+
+def stand_in_address(source: str, *, is_ipv6: bool) -> str:
+    """An address that stands for what ``source`` gives on another host. Source: RFC 2544, 4193."""
+    first = ipaddress.ip_address("fd00::" if is_ipv6 else "198.18.0.0")
+    return str(first + crc32(source.encode(errors="replace")) % 2**17)
+
+
+def _substitute(text: str, result_of: Callable[[re.Match[str]], str]) -> str:
+    def one(match: re.Match[str]) -> str:
         try:
-            return _run(match["pipe"], interfaces)
+            return result_of(match)
         except (LookupError, ValueError, TypeError, re.error) as error:
             has_reason = isinstance(error, LookupError | ValueError)
             reason = str(error.args[0]) if has_reason else "wrong arguments"
@@ -87,7 +114,8 @@ def fill(text: str, interfaces: Interfaces) -> str:
     return filled
 
 
-def _run(pipe: str, interfaces: Interfaces) -> str:
+def _run(pipe: str, interfaces: Interfaces, *, keeps_all: bool = False) -> str:
+    """With ``keeps_all``, each step gets all interfaces, so that its arguments are checked."""
     source, *steps = [_words(part) for part in _BARS.findall(pipe)] or [[""]]
     name, *arguments = source or [""]
     if name in _PLAIN:
@@ -102,7 +130,7 @@ def _run(pipe: str, interfaces: Interfaces) -> str:
             raise _undefined(name)
         if isinstance(found, str):
             raise ValueError(f"{name} takes no text")  # noqa: TRY004
-        found = _STEPS[name](found, *arguments)
+        found = _STEPS[name](list(interfaces()) if keeps_all else found, *arguments)
     if not isinstance(found, str):
         raise ValueError('end it with attr "address"')  # noqa: TRY004
     return found

@@ -319,7 +319,8 @@ def _encryption(config: AgentConfig) -> Iterator[str]:
     if config.auto_encrypt.allow_tls and not config.server:
         yield "auto_encrypt.allow_tls is for servers; a client agent takes auto_encrypt.tls"
     if (at := base64_error(config.encrypt)) is not None:
-        yield f"encrypt is not valid base64 at offset {at}; `lictor keygen` makes a key"
+        source = f"the key in {config.encrypt_file}" if config.encrypt_file else "encrypt"
+        yield f"{source} is not valid base64 at offset {at}; `lictor keygen` makes a key"
 
 
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]")

@@ -62,6 +62,10 @@ class KeyFile:
             return self._disk.read(self._history_path).split()
         return []
 
+    def has_had(self, key: bytes) -> bool:
+        """Whether ``key`` was ever configured, primary or removed here."""
+        return _digest(key) in self.history()
+
     def remember(self, keys: Iterable[bytes]) -> None:
         """Add ``keys`` to the history. The oldest entry stays: it is the likeliest in a file."""
         before = self.history()

@@ -4,7 +4,7 @@ import os
 
 from lictor.daemon.config_files import ConfigFiles
 from lictor.daemon.host_env import load_on_host
-from lictor.registry.config.file_tokens import with_tokens
+from lictor.registry.config.secrets.tokens import with_tokens
 
 EVERY_HOLDER = """
 node_id = "11111111-2222-3333-4444-555555555555"

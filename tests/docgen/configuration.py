@@ -52,6 +52,31 @@ Durations are text such as `300ms`, `1h30m` or `1.5h`. Addresses may be template
 [Services](services.md) are defined by `service { ... }` or a list `services`, and
 [checks](checks.md) by `check { ... }` or a list `checks`. Their fields may have either spelling:
 `enable_tag_override` or `EnableTagOverride`.
+
+## Secrets in files
+
+Each secret can come from a file of its own, such as a secret of Docker or Kubernetes, or a
+[credential of systemd](systemd.md#secrets). Add `_file` to the key, and give the path:
+
+```hcl
+encrypt_file = "/run/secrets/gossip-key"
+acl { tokens { agent_file = "/run/secrets/agent-token" } }
+```
+
+| key | when the file changes |
+|---|---|
+| `acl.tokens.agent_file`, and so on for each token | the agent uses the new token within a second |
+| `token_file` of a service, a sidecar, a check or a watch | the same |
+| `acl.tokens.initial_management_file` | the server needs a restart |
+| `encrypt_file` | a reload [installs the key](membership.md#a-changed-key-at-a-reload) |
+| `connect.ca_config.token_file` | the leader [uses it](vault.md#the-token-in-a-file) at once |
+
+The file has one line, in UTF-8 or UTF-16. White space around the secret does not count. A start or
+a reload fails if the file is missing, empty, unreadable, over 1 MiB or not a regular file, or if
+any source also sets the secret itself. A running agent keeps the last secret that it has read.
+
+Keep these files out of the top level of a `-config-dir`. There the agent opens every file, and
+warns about each that is not configuration.
 """
 
 _KINDS = {

@@ -52,7 +52,7 @@ from .store import NOT_READY, CAStore, Submit, Transport
 from .validation import check_credential_files, checked, state_for_tests, with_current_key
 from .vault import is_issued_by, renewal_time, time_left
 from .vault_client import HTTPTransport
-from .vault_config import read_vault
+from .vault_config import own_token_file, read_vault
 
 log = structlog.get_logger("connect")
 
@@ -65,6 +65,9 @@ INIT_WAIT: Final = 5.0
 
 ROOT_CHECK_INTERVAL: Final = 3600.0
 """Seconds between two checks of the roots."""
+
+TOKEN_FILE_INTERVAL: Final = 5.0
+"""Seconds between two looks at the file of Vault's token. Each request reads it too."""
 
 WARN_BELOW: Final = 28 * 24 * 3600
 """Remaining root lifetime, in seconds, below which a warning is logged daily."""
@@ -99,7 +102,7 @@ class CAManager:
         self._provider = provider or CONSUL
         self._config = spelled(config or {})
         self._metrics = metrics
-        self._store = CAStore(machine, runtime, submit, transport)
+        self._store = CAStore(machine, runtime, submit, transport, self._config)
         self._own = OwnCA(self._store)
         self._turns = SigningRateLimiter(runtime.clock)
         self._warned_at = 0.0
@@ -111,6 +114,7 @@ class CAManager:
         self._routine = LeaderRoutine("authority")
         self._following = LeaderRoutine("secondary-ca")
         self._joining = LeaderRoutine("ca-join")
+        self._token_file = LeaderRoutine("vault-token-file")
         self._survey = survey
         self.set_primary(primary)
         machine.listen(self._follow)
@@ -142,6 +146,8 @@ class CAManager:
         self._own.is_root_needed = False
         self._metrics.intermediate_lifetime = self._intermediate_lifetime
         self._routine.begin(self._run)
+        if self._config.get("TokenFile"):
+            self._token_file.begin(self._watch_token_file)
         if self.secondary is not None:
             self._following.begin(self.secondary.run)
         if self.join is not None:
@@ -150,7 +156,8 @@ class CAManager:
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop; see :meth:`LeaderRoutine.end`."""
         self._metrics.root_lifetime = self._metrics.intermediate_lifetime = None
-        return _all_of(self._routine.end(), self._following.end(), self._joining.end())
+        routines = (self._routine, self._following, self._joining, self._token_file)
+        return _all_of(*(routine.end() for routine in routines))
 
     def _intermediate_lifetime(self) -> float | None:
         """Seconds until the intermediate that signs leaves expires; ``None`` if a root signs."""
@@ -339,13 +346,17 @@ class CAManager:
         checked(desired.provider, desired.config)
         if desired.provider == VAULT:
             check_credential_files(desired.config, self._config)
-            if login := self._store.vault_for(desired).client.login:
-                login.allow_retry()
-            if (
-                desired.provider != current.provider
-                or read_vault(desired.config).token != read_vault(current.config).token
-            ):
-                await self._store.vault_for(desired).client.check_token()
+            wanted, client = read_vault(desired.config), self._store.vault_for(desired).client
+            if client.login:
+                client.login.allow_retry()
+            stored = read_vault(current.config) if current.provider == VAULT else None
+            if not stored or (wanted.token, wanted.token_file) != (stored.token, stored.token_file):
+                if wanted.token and (path := own_token_file(wanted, self._config)):
+                    raise Refused(
+                        f"the leader takes this Vault's token from {path}; put the token there, "
+                        "and give that path as TokenFile in place of Token"
+                    )
+                await client.check_token()
         return desired
 
     # -- routine ----------------------------------------------------------------------------------
@@ -353,6 +364,14 @@ class CAManager:
     async def _run(self) -> None:
         with self._clock.notify_jumps(self._recheck):
             await self._maintain()
+
+    async def _watch_token_file(self) -> None:
+        """Have a new token renewed by its own TTL, which may end before the next check."""
+        while True:
+            await self._clock.sleep(TOKEN_FILE_INTERVAL)
+            vault = self._store.active_vault()
+            if vault is not None and vault.client.has_new_token():
+                self._recheck.set()
 
     async def _maintain(self) -> None:
         backoff = Backoff(RETRY, MAX_RETRY)

@@ -37,7 +37,7 @@ NAMES: Final = (
     "LeafCertTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod", "CSRMaxPerSecond",
     "CSRMaxConcurrent", "PrivateKeyType", "PrivateKeyBits", "PrivateKey", "RootCert",
     "SkipValidate", "ClusterID",
-    "Address", "Token", "Namespace", "AuthMethod", "RootPKIPath", "RootPKINamespace",
+    "Address", "Token", "TokenFile", "Namespace", "AuthMethod", "RootPKIPath", "RootPKINamespace",
     "IntermediatePKIPath", "IntermediatePKINamespace", "CAFile", "CAPath", "CertFile", "KeyFile",
     "TLSServerName", "TLSSkipVerify",
 )  # fmt: skip

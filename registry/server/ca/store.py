@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
@@ -19,7 +21,7 @@ from lictor.runtime.interfaces import Runtime
 from .config import VAULT, ProviderConfig, read
 from .vault import VaultCA
 from .vault_client import Send, VaultClient
-from .vault_config import VaultConfig, read_vault
+from .vault_config import VaultConfig, own_token_file, read_vault
 
 LABEL_DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 NOT_READY: Final = "the CA cannot sign yet; if this lasts, the leader's log says why"
@@ -35,8 +37,15 @@ class CAStore:
     """Reads the CA's state, and holds the means to change it."""
 
     def __init__(
-        self, machine: FSM, runtime: Runtime, submit: Submit, transport: Transport
+        self,
+        machine: FSM,
+        runtime: Runtime,
+        submit: Submit,
+        transport: Transport,
+        own_config: Mapping[str, Any],
     ) -> None:
+        """``own_config`` is ``connect.ca_config`` of this server's files."""
+        self._own_config = own_config
         self.runtime = runtime
         self.submit = submit
         self.changing = asyncio.Lock()
@@ -80,6 +89,8 @@ class CAStore:
         found = next((vault for config, vault in self._vaults if config == desired.config), None)
         if found is None:
             config = read_vault(desired.config)
+            if token_file := own_token_file(config, self._own_config):
+                config = replace(config, token="", token_file=token_file)
             client = VaultClient(config, self.runtime, self._transport(config, self.runtime))
             found = VaultCA(config, read(desired.config), client)
             active = [it for it in self._vaults if self.config and it[0] == self.config.config]

@@ -12,7 +12,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.records import CAConfiguration, CARoot
 
 from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, plain, read
-from .vault_config import read_vault
+from .vault_config import own_token_file, read_vault
 
 OWN_KEY: Final = frozenset({"privatekey", "rootcert"})
 """The settings with an operator's own key and certificate, as :func:`plain` spells them."""
@@ -39,11 +39,16 @@ def checked(provider: str, config: Mapping[str, Any] | None) -> ProviderConfig:
 
 
 def check_credential_files(desired: Mapping[str, Any] | None, own: Mapping[str, Any]) -> None:
-    """Refuse a login with files unless the server's ``own`` settings send them to that address.
+    """Refuse credentials in files unless the server's ``own`` settings send them to that address.
 
     Otherwise a caller of the API could have any of the server's files sent anywhere.
     """
     vault = read_vault(desired)
+    if vault.token_file and vault.token_file != own_token_file(vault, own):
+        raise Refused(
+            "invalid CA configuration: TokenFile needs the same Address and token_file in "
+            "connect.ca_config of the servers"
+        )
     if vault.login is None or not vault.login.files:
         return
     try:

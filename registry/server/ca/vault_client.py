@@ -20,7 +20,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, new_context
 
 from .vault_config import VaultConfig
-from .vault_login import LoginCredentials, log_unusable
+from .vault_login import LoginCredentials, TokenFile, log_unusable
 
 log = structlog.get_logger("connect")
 
@@ -128,12 +128,15 @@ class VaultClient:
         self._runtime = runtime
         self._send = send
         self._token = config.token
+        self._file = TokenFile(config.token_file, runtime.disk) if config.token_file else None
         self.login = LoginCredentials(config.login, runtime) if config.login else None
         self._logging_in = asyncio.Lock()
         self._logged_in_at = -inf
         self._lease = 0
         """Seconds for which the last login's token was valid."""
         self._renew_at = -inf
+        self._renewed_token = ""
+        """The token that :meth:`keep_token_valid` has last looked at."""
 
     async def call(
         self, method: str, path: str, body: Any = None, *, namespace: str
@@ -147,6 +150,7 @@ class VaultClient:
         Raises:
             VaultError: there is no successful response.
         """
+        self._follow_token_file()
         login = self.login
         if login is not None and not self._token:
             await self._log_in(login, replacing="")
@@ -166,9 +170,10 @@ class VaultClient:
         Raises:
             VaultError: the token is invalid, or Vault cannot be reached.
         """
-        if self._runtime.clock.now() < self._renew_at:
+        if self._runtime.clock.now() < self._renew_at and not self.has_new_token():
             return self._renew_at
-        login = self.login
+        self._follow_token_file()
+        login, self._renewed_token, self._renew_at = self.login, self._token, -inf
         try:
             ttl, expires = await self._renew()
         except VaultError as error:
@@ -183,6 +188,25 @@ class VaultClient:
             ttl = self._lease
         self._renew_at = self._runtime.clock.now() + (max(ttl / 2, 1.0) if expires else inf)
         return self._renew_at
+
+    def has_new_token(self) -> bool:
+        """Whether the token's file has one that :meth:`keep_token_valid` has not seen."""
+        try:
+            self._follow_token_file()
+        except LoginFailed:  # the next request reports it
+            return False
+        return self._file is not None and self._token != self._renewed_token
+
+    def _follow_token_file(self) -> None:
+        if self._file is None:
+            return
+        try:
+            token = self._file.token()
+        except ValueError as error:
+            raise LoginFailed(f"Vault's token: {error}") from None
+        if self._token not in ("", token):
+            log.info("vault token replaced", path=self._config.token_file)
+        self._token = token
 
     async def check_token(self) -> None:
         """Try what keeps a configured token valid. One from a login is replaced instead.

@@ -59,6 +59,7 @@ class VaultConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     address: str
     token: str
+    token_file: str
     login: Login | None
     namespace: str
     root: Mount
@@ -87,6 +88,17 @@ def read_vault(config: Mapping[str, Any] | None) -> VaultConfig:
         raise Refused(f"invalid CA configuration: {error}") from error
 
 
+def own_token_file(vault: VaultConfig, own: Mapping[str, Any]) -> str:
+    """The file that replaces the token of ``vault``, by a server's ``own`` settings; or empty."""
+    try:
+        of_server = read_vault(own)
+    except Refused:  # the server's files are for another provider
+        return ""
+    return (
+        of_server.token_file if vault.login is None and of_server.address == vault.address else ""
+    )
+
+
 def unknown_keys(config: Mapping[str, Any] | None) -> list[str]:
     """The keys of ``config`` that have no effect with Vault."""
     known = {plain(name) for name in NAMES} - {"privatekey", "rootcert"}
@@ -95,10 +107,13 @@ def unknown_keys(config: Mapping[str, Any] | None) -> list[str]:
 
 def _read(given: Mapping[str, Any]) -> VaultConfig:
     token, method = _text(given, "Token"), _block(given, "AuthMethod")
-    if not token and not method:
-        raise ValueError("Vault needs a Token or an AuthMethod")
-    if token and method:
-        raise ValueError("it has both Token and AuthMethod; remove one")
+    token_file = _text(given, "TokenFile")
+    ways = [name for name in ("Token", "TokenFile") if _text(given, name)]
+    ways += ["AuthMethod"] if method else []
+    if not ways:
+        raise ValueError("Vault needs a Token or an AuthMethod, or a TokenFile")
+    if len(ways) > 1:
+        raise ValueError(f"it has both {ways[0]} and {ways[1]}; remove one")
     login = _login(method) if method else None
     if login is not None and not login.path:
         token, login = _text(login.params, "token"), None
@@ -121,6 +136,7 @@ def _read(given: Mapping[str, Any]) -> VaultConfig:
     return VaultConfig(
         address=_address(_text(given, "Address")),
         token=token,
+        token_file=token_file,
         login=login,
         namespace=namespace,
         root=root,

@@ -1,15 +1,22 @@
-"""The credentials of a Vault auth method, and when those that Vault rejected may be sent again."""
+"""Vault's credentials in files, and when those that Vault rejected may be sent again."""
 
 from __future__ import annotations
 
+from functools import partial
 from math import ceil
 from pathlib import Path
 from typing import Any, Final
 
 import structlog
 
-from lictor.runtime.credentials import FollowedFiles, RejectionBackoff, decode_secret
-from lictor.runtime.interfaces import Runtime
+from lictor.registry.config.secrets.files import read_required
+from lictor.runtime.credentials import (
+    MAX_SECRET_BYTES,
+    FollowedFiles,
+    RejectionBackoff,
+    decode_secret,
+)
+from lictor.runtime.interfaces import Disk, Runtime
 
 from .vault_config import Login
 
@@ -89,6 +96,28 @@ class LoginCredentials:
                 why = error.strerror if isinstance(error, OSError) else error
                 raise ValueError(f"Vault login: cannot read {path}: {why}") from None
         return params
+
+
+class TokenFile:
+    """A Vault token in a file of its own. While the file is unusable, the last token stays."""
+
+    def __init__(self, path: str, disk: Disk) -> None:
+        self._path = Path(path)
+        self._disk = disk
+        self._file: FollowedFiles[str] | None = None
+
+    def token(self) -> str:
+        """The token that the file holds now. Raises ValueError if it never had one."""
+        if self._file is None:
+            read = partial(read_required, self._path, self._read)
+            self._file = FollowedFiles([self._path], read, on_error=log_unusable)
+        return self._file.refresh()
+
+    def _read(self, path: Path) -> str:
+        token = decode_secret(self._disk.read_start(path, MAX_SECRET_BYTES + 1))
+        if not token.isascii() or " " in token:
+            raise ValueError("a token has no blanks, and only ASCII characters")
+        return token
 
 
 def log_unusable(error: Exception) -> None:

@@ -1,6 +1,7 @@
 """Follows the agent's configuration files: their tokens, and ``auto_reload_config``.
 
-Each file is followed on its own, so that a half-edited one does not hold back another's token.
+Each file, also that of one token, is followed on its own, so that a half-edited one does not hold
+back another's token.
 """
 
 from __future__ import annotations
@@ -13,14 +14,19 @@ from typing import Any, Final, TypeAlias
 import structlog
 
 from lictor.registry.config import InvalidConfig, sources
-from lictor.registry.config.file_tokens import FileTokens, tokens_in
 from lictor.registry.config.legacy import migrate
+from lictor.registry.config.secrets.files import read_required
+from lictor.registry.config.secrets.tokens import FileTokens, Holder, tokens_in
 from lictor.runtime.credentials import POLL_INTERVAL, FollowedFiles, Stamps, file_stamps
 from lictor.runtime.interfaces import Clock
+
+from .host_env import read_secret_file
 
 log = structlog.get_logger("agent")
 
 Layer: TypeAlias = dict[str, Any]
+TokenSettings: TypeAlias = dict[Holder, str | Path]
+"""Each holder's token, or the path of the token's file."""
 
 _REMOVED: Final = "token removed from the configuration files; it is used until a reload"
 
@@ -43,6 +49,11 @@ class ConfigFiles:
         self._invalid: set[str] = set()
         self._stamps = self.stamps()
         self._tokens = self._read()
+        self._token_files: dict[Path, FollowedFiles[str]] = {}
+        self._unusable: set[Path] = set()
+        self._is_started = False  # the start reports an unusable file itself
+        self._secrets = self._read_token_files()
+        self._is_started = True
 
     def stamps(self) -> Stamps:
         """Those of the files that the agent reads, in its order: not of logs or backup copies."""
@@ -55,6 +66,35 @@ class ConfigFiles:
 
     def changed_tokens(self) -> FileTokens:
         """The tokens that were added or replaced since the last call."""
+        changed = self._changed_settings()
+        before, self._secrets = self._secrets, self._read_token_files()
+        tokens = {holder: token for holder, token in changed.items() if isinstance(token, str)}
+        for (holder, path), secret in self._secrets.items():
+            if secret and (holder in changed or secret != before.get((holder, path), secret)):
+                tokens[holder] = secret
+        return tokens
+
+    def _read_token_files(self) -> dict[tuple[Holder, Path], str]:
+        """The last usable content of each holder's file; empty if there was none."""
+        named = [(holder, path) for holder, path in self._tokens.items() if isinstance(path, Path)]
+        secrets = {path: self._secret(path) for path in {path for _, path in named}}
+        self._token_files = {path: it for path, it in self._token_files.items() if path in secrets}
+        self._unusable.intersection_update(secrets)
+        return {(holder, path): secrets[path] for holder, path in named}
+
+    def _secret(self, path: Path) -> str:
+        if path not in self._token_files:
+            read = partial(read_required, path, read_secret_file)
+            try:
+                self._token_files[path] = FollowedFiles([path], read, on_error=_log_unusable)
+            except ValueError as error:
+                if self._is_started and path not in self._unusable:
+                    _log_unusable(error)
+                self._unusable.add(path)
+                return ""
+        return self._token_files[path].current()
+
+    def _changed_settings(self) -> TokenSettings:
         stamps = self.stamps()
         if stamps == self._stamps and not self._has_read_errors():
             return {}
@@ -72,7 +112,7 @@ class ConfigFiles:
     def _has_read_errors(self) -> bool:
         return any(name not in self._files or self._files[name].error for name in self._invalid)
 
-    def _read(self) -> FileTokens:
+    def _read(self) -> TokenSettings:
         # A pipe has an empty stamp, and can be read only once.
         found = {name: self._current(name) for name, stamp in self._stamps.items() if stamp != ()}
         self._files = {name: file for name, file in self._files.items() if name in found}
@@ -99,10 +139,17 @@ class ConfigFiles:
         mentions_token = b"token" in content.replace(b"\0", b"").lower()  # it may be UTF-16
         if not (mentions_token or self._layers.get(name)):
             return {}
-        return _parse(content, self._format or sources.path_format(name) or "hcl")
+        layer = _parse(content, self._format or sources.path_format(name) or "hcl")
+        if layer is not None:
+            sources.anchor(layer, name)
+        return layer
 
 
-def _tokens(layers: Sequence[Layer]) -> FileTokens:
+def _log_unusable(error: Exception) -> None:
+    log.warning("token file is unusable; the previous token stays", error=str(error))
+
+
+def _tokens(layers: Sequence[Layer]) -> TokenSettings:
     merged: Layer = reduce(sources.merge, layers, {})
     migrate(merged, warn=_ignore)
     return tokens_in(merged)

@@ -8,6 +8,7 @@ import fcntl
 import ipaddress
 import os
 import socket
+import stat
 import struct
 import sys
 from collections.abc import Mapping, Sequence
@@ -17,8 +18,13 @@ from random import SystemRandom
 from typing import Final
 
 from lictor.registry.config import InterfaceAddress, Loaded, load
+from lictor.registry.config.secrets.files import ReadSecret, stand_in
+from lictor.runtime import credentials
 
 from .hosts.defaults import HostDefaults
+
+SYSTEMD_CREDENTIALS: Final = Path("/run/credentials")
+"""The files below it exist only for a unit that runs, and systemd makes them at its start."""
 
 _SIOCGIFCONF: Final = 0x8912
 _SIOCGIFFLAGS: Final = 0x8913
@@ -30,6 +36,18 @@ _IPV6_TABLE: Final = Path("/proc/net/if_inet6")
 _ROUTES: Final = Path("/proc/net/route")
 
 
+def read_secret_file(path: Path) -> str:
+    """The secret in ``path``. Raises OSError or ValueError."""
+    if not stat.S_ISREG(path.stat().st_mode):  # a pipe would block the agent at a reload
+        raise ValueError("it is not a regular file")
+    return credentials.read_secret(path)
+
+
+def read_secret_outside_unit(path: Path) -> str:
+    """The same for a command that checks the files: systemd's credentials get a stand-in."""
+    return stand_in(path) if path.is_relative_to(SYSTEMD_CREDENTIALS) else read_secret_file(path)
+
+
 def load_on_host(
     *,
     paths: Sequence[Path],
@@ -38,6 +56,7 @@ def load_on_host(
     dev: bool = False,
     config_format: str | None = None,
     defaults: HostDefaults | None = None,
+    read_secret: ReadSecret = read_secret_file,
 ) -> Loaded:
     """Load the configuration from these sources. Raises InvalidConfig."""
     return load(
@@ -52,6 +71,20 @@ def load_on_host(
         rng=SystemRandom(),
         interfaces=interface_addresses,
         defaults=partial((defaults or HostDefaults()).below, interfaces=interface_addresses),
+        read_secret=read_secret,
+    )
+
+
+def load_for_other_host(*, paths: Sequence[Path], config_format: str | None = None) -> Loaded:
+    """Load ``paths`` to check them, and look at nothing else. Raises InvalidConfig."""
+    return load(
+        files=paths,
+        config_format=config_format,
+        read=Path.read_bytes,
+        names=os.listdir,
+        hostname="other-host",
+        rng=SystemRandom(),
+        is_other_host=True,
     )
 
 

@@ -9,6 +9,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
 
 import structlog
+from msgspec.structs import replace
 
 from lictor.client.http.agent_socket import GRPC_SUFFIX, HTTP_SUFFIX
 from lictor.dns.server import DNSServer
@@ -23,11 +24,13 @@ from lictor.registry.cluster.consul_members import ConsulFilter
 from lictor.registry.cluster.pools import lan_pool, wan_pool
 from lictor.registry.cluster.tags import agent_tags
 from lictor.registry.config import AgentConfig, Listen
-from lictor.registry.config.file_tokens import FileTokens, with_tokens
+from lictor.registry.config.exposure import LAN_KEYRING
 from lictor.registry.config.reload import reload
+from lictor.registry.config.secrets.tokens import FileTokens, with_tokens
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.membership.events import Event
+from lictor.registry.membership.key_reload import offer_key
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.server_tags import ServerInfo
@@ -121,6 +124,8 @@ class RunningAgent:
             host.address_conflict = lambda: role.former_address.conflict
         self._leaving: asyncio.Task[None] | None = None
         self._watches: Watches | None = None
+        self._pools: list[Pool] = []
+        """The gossip pools that are encrypted, the LAN's first."""
         self._never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
     @property
@@ -158,12 +163,29 @@ class RunningAgent:
         if "watches" in reloaded.applied or has_new_paths:
             self._watch(watches)
         self.config = reloaded.config
-        self.host.needs_restart = reloaded.ignored
+        needs_restart = reloaded.ignored
+        if "encrypt" in needs_restart and read_again.encrypt and self._pools:
+            needs_restart = tuple(path for path in needs_restart if path != "encrypt")
+            await self._offer_key(read_again.encrypt)
+        self.host.needs_restart = needs_restart
         log.info(
             "configuration reloaded",
             applied=",".join(reloaded.applied),
-            needs_restart=",".join(reloaded.ignored),
+            needs_restart=",".join(needs_restart),
         )
+
+    async def _offer_key(self, key: str) -> str:
+        """Apply a changed ``encrypt``; log and return what the operator has left to do."""
+        held = self.credentials.held
+        is_issued = held is not None and bool(held.grant.gossip_keys)
+        has_file = not (self.config.dev or self.config.disable_keyring_file)
+        path = Path(self.config.data_dir) / LAN_KEYRING if has_file else None
+        outcome = await offer_key(key, self._pools, self._runtime.disk, path, is_issued=is_issued)
+        if outcome.is_installed:  # otherwise the next reload warns again
+            self.config = replace(self.config, encrypt=key)
+        if outcome.warning:
+            log.warning(outcome.warning)
+        return outcome.warning
 
     def apply_tokens(self, tokens: FileTokens) -> None:
         """Use ``tokens``, which have changed in the files. No other setting is applied."""
@@ -202,6 +224,7 @@ class RunningAgent:
             events=self._on_lan_event,
             metrics=metrics,
         )
+        self._pools = [each for each in (pool, wan) if each is not None and each.own_keys]
         parts = ClusterParts(
             pool=pool,
             membership=self._membership,

@@ -364,7 +364,7 @@ def _ignore_supervisor_signals(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _stamps(files: ConfigFiles, config: AgentConfig) -> Stamps:
-    return files.stamps() | file_stamps(tls_paths(config.tls))
+    return files.stamps() | file_stamps([*tls_paths(config.tls), config.encrypt_file])
 
 
 class Reloads:

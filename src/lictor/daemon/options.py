@@ -189,6 +189,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         max_query_time=config.max_query_time,
         discovery_max_stale=config.discovery_max_stale,
         filter_unprintable=not config.disable_http_unprintable_char_filter,
+        max_body_size=config.limits.http_max_request_body_size,
         kv_max_value_size=config.limits.kv_max_value_size,
         txn_max_req_len=config.limits.txn_max_bytes,
         validate_keys=not config.disable_kv_key_validation,

@@ -35,11 +35,11 @@ from .unix_socket import permissions
 NO_ENVOY_EXTRA: Final = "Lictor is installed without the extra `envoy`"
 
 
-def check_settings(config: AgentConfig) -> None:
-    """Check what does not depend on this host. Raises InvalidConfig."""
+def check_settings(config: AgentConfig, *, is_other_host: bool = False) -> None:
+    """Check what needs no file. Another host may have other extras. Raises InvalidConfig."""
     check_start(config)
     for query in filter(None, map(parse_query, (*config.retry_join, *config.retry_join_wan))):
-        if find_spec(PROVIDERS[query.provider].module) is None:
+        if not is_other_host and find_spec(PROVIDERS[query.provider].module) is None:
             name = query.provider
             raise InvalidConfig(f"provider={name} needs the extra lictor[{name}]")
     recursors(config)

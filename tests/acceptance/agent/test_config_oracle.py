@@ -15,6 +15,7 @@ from lictor.registry.config import InvalidConfig, debug_config
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.keys import table
 from lictor.registry.config.legacy import LEGACY
+from lictor.registry.config.security import ACLTokens
 
 pytestmark = [
     pytest.mark.acceptance,
@@ -208,13 +209,16 @@ NEWER = {
     "telemetry.disable_per_tenancy_usage_metrics", "telemetry.certificate",
     "connect.virtual_ip_cidr_v4", "connect.virtual_ip_cidr_v6", "default_intention_policy",
     "disable_kv_key_validation", "http_config.read_timeout", "http_config.write_timeout",
-    "http_config.read_header_timeout", "http_config.idle_timeout",
+    "http_config.read_header_timeout", "http_config.idle_timeout", "feature_gates", "token_dirs",
+    "limits.http_max_request_body_size", "limits.rpc_max_header_bytes",
 }  # fmt: skip
 NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore", "rpc.", "tls.",
                 "ui_config", "xds")  # fmt: skip
 OURS = (
     "api_compatibility",
     "consul_data_dir",
+    "encrypt_file",
+    *(row.path for row in table(ACLTokens, "acl.tokens.") if row.path.endswith("_file")),
     "enroll_file",
     "file_relative_paths",
     "import_accept_loss",

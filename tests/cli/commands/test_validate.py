@@ -1,7 +1,13 @@
+import os
 import socket
+from pathlib import Path
+from shutil import copy
+from tempfile import TemporaryDirectory
 
 import pytest
 from support.mentions import Mentions
+
+from lictor.registry.config import InterfaceAddress
 
 
 def test_a_complete_configuration_is_valid(lictor, tmp_path):
@@ -108,3 +114,81 @@ def test_a_server_refuses_consuls_raft_log(lictor, tmp_path, files, code):
         (raft / name).parent.mkdir(parents=True, exist_ok=True)
         (raft / name).write_bytes(content)
     assert lictor("validate", str(config)).code == code
+
+
+@pytest.mark.parametrize("addresses", [[], ["10.0.0.1", "172.17.0.1"]])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        'bind_addr = "::"',
+        'bind_addr = "{{ GetInterfaceIP `ens5` }}" client_addr = "127.0.0.1 {{ GetPrivateIP }}"',
+        'advertise_addr = "{{ GetPrivateIPs }}" advertise_addr_ipv6 = "{{ GetPublicIP }}"',
+        'recursors = ["{{ GetPrivateIP }}:53", "[{{ GetPublicIP }}]:53"]',
+        'encrypt_file = "/none" service { name = "a" token_file = "/none" }',
+        'retry_join = ["provider=aws tag_key=a tag_value=b"]',
+    ],
+)
+def test_another_host_is_not_judged_by_this_one(lictor, tmp_path, monkeypatch, addresses, text):
+    found = [InterfaceAddress("eth0", address) for address in addresses]
+    monkeypatch.setattr("lictor.daemon.host_env.interface_addresses", lambda: found)
+    monkeypatch.setattr("lictor.daemon.preflight.find_spec", lambda _: None)
+    monkeypatch.setattr(socket, "gethostname", lambda: "not_a_label")
+    (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}/a.hcl" {text}')
+    outcome = lictor("validate", "-skip-host-checks", str(tmp_path))
+    assert (outcome.code, outcome.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('bind_addr = "{{ GetPrivateIp }}"', "GetPrivateIp"),
+        ('bind_addr = "{{ GetPublicInterfaces | attr `adress` }}"', "adress"),
+        ('client_addr = "{{ GetPrivateIP }}" ports { dns = 8500 }', "both use"),
+        ('encrypt_file = "/none" encrypt = "AAAA"', "both set"),
+    ],
+)
+def test_a_mistake_on_any_host_is_found_for_another(lictor, tmp_path, text, reason):
+    (tmp_path / "a.hcl").write_text(f'data_dir = "/d" {text}')
+    outcome = lictor("validate", "-skip-host-checks", str(tmp_path))
+    assert (outcome.code, outcome.stderr) == (1, Mentions(reason))
+
+
+@pytest.fixture
+def installed(tmp_path, monkeypatch):
+    """The configuration directory of a unit whose user is ``nobody``, with a secret beside it."""
+    with TemporaryDirectory() as name:  # only its owner can enter tmp_path
+        (root := Path(name)).chmod(0o755)
+        (folder := root / "etc").mkdir()
+        (root / "token").write_text("hunter2")
+        (folder / "a.hcl").write_text(
+            f'data_dir = "/d" bind_addr = "127.0.0.1" encrypt_file = "/run/credentials/u/key"'
+            f' acl {{ tokens {{ agent_file = "{root}/token" }} }}'
+        )
+        for path in root.rglob("*"):
+            path.chmod(0o755)
+        unit = f"User=root\nUser=nobody\nExecStart=lictor agent -config-dir={folder}\n"
+        (tmp_path / "lictor.service").write_text(unit)
+        monkeypatch.setattr("lictor.cli.commands.install.layout.UNITS", tmp_path)
+        yield folder
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.parametrize("name", ["etc", "etc/a.hcl", "token"])
+def test_a_file_that_the_installed_agent_cannot_read_is_named(lictor, installed, name):
+    outcome = lictor("validate", str(installed))
+    assert (outcome.code, outcome.stderr) == (0, Mentions("/run/credentials/u/key"))
+    (installed.parent / name).chmod(0o700)
+    outcome = lictor("validate", str(installed))
+    assert (outcome.code, outcome.stderr) == (1, Mentions(str(installed.parent / name)))
+    assert lictor("validate", "-skip-host-checks", str(installed)).code == 0
+    draft = copy(installed / "a.hcl", installed.parent)
+    assert lictor("validate", draft).code == 0
+
+
+def test_a_file_that_the_sandbox_hides_is_named(lictor, installed, tmp_path, monkeypatch):
+    monkeypatch.setattr("lictor.cli.commands.install.layout._HIDDEN", [installed.parent / "token"])
+    (drop_ins := tmp_path / "lictor.service.d").mkdir()
+    (drop_ins / "a.conf").write_text(f"User={os.geteuid()}\nProtectHome=yes\nPrivateTmp=yes\n")
+    outcome = lictor("validate", str(installed))
+    assert (outcome.code, outcome.stderr) == (1, Mentions(f"{installed.parent}/token"))

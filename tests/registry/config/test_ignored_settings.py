@@ -66,7 +66,7 @@ def sample(kind):
     """A value with every implemented key below ``kind``; no value is a default."""
     match kind:
         case Shape():
-            names = [name for name in kind.fields if name not in kind.keys]
+            names = [name for name in kind.fields if name not in {*kind.keys, "token_file"}]
             return {
                 name: False if name == "h2ping_use_tls" else sample(kind.fields[name])
                 for name in names

@@ -22,6 +22,8 @@ def test_every_setting_has_a_name_of_its_own_and_a_help_of_one_line():
 UNSEEN = {
     # read under a name that is put together
     "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6",
+    "initial_management_file", "default_file", "agent_file", "agent_recovery_file", "dns_file",
+    "replication_file", "config_file_service_registration_file",
 }  # fmt: skip
 DECLARED = {"agent.py", "sections.py", "security.py", "debug.py", "debug_groups.py"}
 
@@ -105,6 +107,8 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         text = own.get(row.path, TEXT[row.kind])
         if row.key.support == "refused" or row.path == "api_compatibility":  # it has one value
             continue
+        if row.path.startswith(("encrypt", "acl.tokens.")) and row.path.endswith("_file"):
+            continue  # tests/daemon/test_secret_files.py has the files
         if row.kind == "bool":
             text = "false" if row.default else "true"
         head, *rest = row.path.split(".")

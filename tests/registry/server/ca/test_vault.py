@@ -36,7 +36,10 @@ class Mesh:
         self.server = MemoryServer(self.runtime)
         self.vault = FakeVault(self.runtime.clock)
         self.vault.add_token(TOKEN, HOUR)
-        self.ca = CAManager(
+        self.ca = self.manager(provider, config)
+
+    def manager(self, provider, config):
+        return CAManager(
             self.server.machine, self.runtime, self.server.write, datacenter="dc1",
             provider=provider, config=config, metrics=AuthorityMetrics(CollectorRegistry()),
             transport=lambda *_: self.vault,
@@ -374,3 +377,44 @@ async def test_a_vault_that_refuses_to_begin_before_a_new_issuer_still_signs(mes
     assert await ages(mesh) == pytest.approx([30, 30], abs=5)
     await asyncio.sleep(HOUR + 1)
     assert (await ages(mesh))[0] == pytest.approx(HOUR, abs=5)
+
+
+IN_FILE = {**PATHS, "token_file": "/token"}
+
+
+def save_token(mesh, token=TOKEN):
+    mesh.runtime.disk.write_atomic(Path("/token"), f"{token}\r\n".encode("utf-8-sig"))
+
+
+@run_by(play, config=IN_FILE, prepare=save_token)
+async def test_a_replaced_token_file_is_used_at_once_renewed_and_never_stored(mesh):
+    save_token(mesh, mesh.vault.add_token("hvs.second", 60))
+    del mesh.vault.tokens[TOKEN]
+    assert await mesh.trusted_by(mesh.root)
+    await asyncio.sleep(600)
+    save_token(mesh, "")  # the last token stays
+    assert await mesh.trusted_by(mesh.root)
+    assert "hvs." not in str(mesh.server.machine.state.ca_config.rows[""].config)
+    del mesh.vault.tokens["hvs.second"]
+    with pytest.raises(Refused, match="403"):
+        await mesh.trusted_by(mesh.root)
+
+
+@run_by(play, prepare=save_token)
+async def test_a_servers_token_file_replaces_the_stored_token(mesh):
+    await mesh.ca.step_down()
+    mesh.ca = mesh.manager("vault", IN_FILE)
+    save_token(mesh, mesh.vault.add_token("hvs.second", HOUR))
+    del mesh.vault.tokens[TOKEN]
+    mesh.ca.lead()
+    assert await mesh.trusted_by(mesh.root)
+    await mesh.configure("vault", {**VAULT, "leaf_cert_ttl": "2h"})  # as get-config shows it
+    for wrong in (
+        {**PATHS, "token": "hvs.third"},
+        {**IN_FILE, "token_file": "/etc/shadow"},
+        {**IN_FILE, "address": "http://other:8200"},
+    ):
+        with pytest.raises(Refused, match="TokenFile"):
+            await mesh.configure("vault", wrong)
+    await mesh.configure("vault", IN_FILE)
+    assert await mesh.trusted_by(mesh.root)

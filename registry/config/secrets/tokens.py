@@ -5,17 +5,24 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
+from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import asdict, replace
 
-from . import definitions
-from .agent import AgentConfig
-from .keys import fields
-from .legacy import lookup
-from .security import ACLTokens
+from lictor.registry.config import definitions
+from lictor.registry.config.agent import AgentConfig
+from lictor.registry.config.keys import fields
+from lictor.registry.config.legacy import lookup
+from lictor.registry.config.security import ACLTokens
 
-_OWN: Final = tuple(each.name for each in fields(ACLTokens) if each.key and each.key.reload)
+from .files import file_settings
+
+_OWN: Final = tuple(
+    each.name
+    for each in fields(ACLTokens)
+    if each.key and each.key.reload and not each.name.endswith("_file")
+)
 
 
 class Holder(NamedTuple):
@@ -28,15 +35,20 @@ class Holder(NamedTuple):
 FileTokens: TypeAlias = dict[Holder, str]
 
 
-def tokens_in(settings: Mapping[str, Any]) -> FileTokens:
-    """The tokens that are set in merged and migrated ``settings``."""
+def tokens_in(settings: dict[str, Any]) -> dict[Holder, str | Path]:
+    """The tokens that are set in merged and migrated ``settings``, or the paths of their files."""
+    settings = deepcopy(settings)
+    for setting in list(file_settings(settings)):
+        path = setting.block.pop(setting.file_key)
+        if path and isinstance(path, str) and not setting.block.get(setting.key):
+            setting.block[setting.key] = Path(path)
     renamed = {
         **settings,
         "services": [definitions.service(each) for each in settings.get("services", ())],
         "checks": [definitions.check(each) for each in settings.get("checks", ())],
     }
     found = {holder: block.get(key) for holder, block, key in _places(renamed)}
-    return {holder: each for holder, each in found.items() if each and isinstance(each, str)}
+    return {holder: each for holder, each in found.items() if each and isinstance(each, str | Path)}
 
 
 def with_tokens(config: AgentConfig, tokens: FileTokens) -> AgentConfig:

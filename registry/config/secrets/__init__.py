@@ -1,0 +1,1 @@
+"""The secrets in a configuration, and the files that they may come from."""
