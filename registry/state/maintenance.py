@@ -92,7 +92,7 @@ def follow_instance(
                     _update_instance(tx, each)
 
 
-def is_present(state: State, target: Target) -> bool:
+def _is_present(state: State, target: Target) -> bool:
     """Whether the catalog has ``target``; an instance counts only under its service's name."""
     if target.scope == "node":
         return target.node.lower() in state.nodes.rows
@@ -106,7 +106,7 @@ def is_present(state: State, target: Target) -> bool:
 def _note_presence(tx: Transaction, target: Target) -> None:
     """Keep I3."""
     record = tx.state.maintenance.rows.get(target.key)
-    if record is not None and is_present(tx.state, record.target) == bool(record.absent_since):
+    if record is not None and _is_present(tx.state, record.target) == bool(record.absent_since):
         since = 0 if record.absent_since else tx.time
         tx.put(tx.state.maintenance, replace(record, absent_since=since))
 

@@ -20,7 +20,7 @@ REQUESTS = [
     ("PUT /v1/txn", "", [{"KV": {"Verb": "set", "Key": "t", "Value": "aHVudGVyMg=="}}]),
     ("PUT /v1/catalog/register", "", NODE | {"Service": {"Service": "db"}}),
     ("PUT /v1/lictor/catalog/service/{service}", "db?node=n", {"AddTags": ["t"]}),
-    ("PUT /v1/lictor/maintenance", "", {"Node": "n"}),
+    ("PUT /v1/lictor/maintenance", "", {"Node": "n", "Force": True}),
     ("DELETE /v1/lictor/maintenance", "?node=n", None),
     ("PUT /v1/catalog/deregister", "", {"Node": "n"}),
     ("PUT /v1/session/create", "", {}),

@@ -41,6 +41,6 @@ class EndMaintenance(Command, frozen=True, tag="maintenance-end"):
 
 
 class ExpireMaintenance(Command, frozen=True, tag="maintenance-expire"):
-    """End the maintenance of ``target`` if its time is up. Result: whether it was."""
+    """End the maintenance of ``target`` if its time is up."""
 
     target: Target

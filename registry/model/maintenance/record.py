@@ -57,8 +57,9 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
     def ending_command(self) -> str:
         """The command line that ends its maintenance, at any agent."""
         if self.service_id:
-            template = "lictor maint -disable -node={} -service={}"
-            return command_line(template, self.node, self.service_id)
+            return command_line(
+                "lictor maint -disable -node={} -service={}", self.node, self.service_id
+            )
         if self.node:
             return command_line("lictor maint -disable -node={}", self.node)
         return command_line("lictor maint -disable -service-name={}", self.service_name)

@@ -59,10 +59,10 @@ class MaintenanceExpiry(StateRoutine):
     async def _expire(self, target: Target) -> bool:
         name = "/".join(target.key)
         try:
-            has_ended = bool(await self._submit(ExpireMaintenance(target)))
+            await self._submit(ExpireMaintenance(target))
         except RegistryError as error:
             log.warning("maintenance not ended", target=name, error=str(error))
             return False
-        if has_ended:
+        if has_ended := target.key not in self._machine.state.maintenance.rows:
             log.info("maintenance expired", target=name)
         return has_ended

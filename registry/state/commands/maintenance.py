@@ -129,7 +129,9 @@ def expire(tx: Transaction, write: ExpireMaintenance) -> bool:
     """End the maintenance, unless it was prolonged since the leader looked."""
     record = tx.state.maintenance.rows.get(write.target.key)
     due = record and record.expires_at
-    return due is not None and due <= tx.time and end(tx, EndMaintenance(write.target))
+    if due is not None and due <= tx.time:
+        end(tx, EndMaintenance(write.target))
+    return True
 
 
 def _in_catalog(state: State, target: Target) -> Target | None:
@@ -140,10 +142,14 @@ def _in_catalog(state: State, target: Target) -> Target | None:
     if target.scope == "instance":
         row = state.services.rows.get((target.node.lower(), target.service_id))
         return row and Target(row.node, row.service.id, row.service.name)
-    if not maintenance.is_present(state, target):
+    spellings = {
+        name
+        for row in maintenance.instances_of(state, target.service_name)
+        for name in (row.service.name, row.service.proxy.destination_service_name)
+        if name.lower() == target.service_name.lower()
+    }
+    if not spellings:
         return None
-    rows = metered(state.services.by("name", target.service_name.lower()))
-    spellings = {row.service.name for row in rows} or {target.service_name}
     return target if target.service_name in spellings else Target(service_name=min(spellings))
 
 

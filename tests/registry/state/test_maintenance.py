@@ -110,13 +110,18 @@ def test_a_typo_is_refused(log, target):
     assert isinstance(log.do(StartMaintenance(target, force=True)), NotFound)
 
 
+def expires(log, target):
+    log.commit(ExpireMaintenance(target))
+    return not log.state.maintenance.rows
+
+
 def test_it_expires_at_its_end_unless_it_was_prolonged(log):
     assert isinstance(log.do(StartMaintenance(NODE, ends_at=log.time)), InvalidRequest)
     log.commit(StartMaintenance(NODE, duration=SECOND), StartMaintenance(NODE, duration=5 * SECOND))
     log.time += 4 * SECOND
-    assert not log.commit(ExpireMaintenance(NODE))
+    assert not expires(log, NODE)
     log.time += SECOND
-    assert log.commit(ExpireMaintenance(NODE))
+    assert expires(log, NODE)
     assert not out(log)
 
 
@@ -124,14 +129,13 @@ def test_it_expires_at_its_end_unless_it_was_prolonged(log):
 def test_a_target_that_is_gone_for_good_leaves_nothing(log, target):
     log.commit(StartMaintenance(target, force=True))
     log.time += 2 * MAX_ABSENCE
-    assert not log.commit(ExpireMaintenance(target))
+    assert not expires(log, target)
     log.commit(DeregisterEntity("a"), DeregisterEntity("b"))
     log.commit(StartMaintenance(target, "a new reason"))
     log.time += MAX_ABSENCE - 1
-    assert not log.commit(ExpireMaintenance(target))
+    assert not expires(log, target)
     log.time += 1
-    assert log.commit(ExpireMaintenance(target))
-    assert not log.state.maintenance.rows
+    assert expires(log, target)
 
 
 def test_another_service_with_the_same_id_is_not_covered(log):

@@ -88,6 +88,7 @@ BODIES = {
     "/v1/lictor/intentions/plan": {
         "Kind": "service-intentions", "Name": "@", "Sources": [{"Name": "web", "Action": "allow"}],
     },
+    "/v1/lictor/maintenance": {"ServiceName": "@"},
     "/v1/lictor/flows": [],
     "/v1/lictor/listeners": {"ProxyID": "@", "Service": "@"},
     "/v1/lictor/proxies": {"ProxyID": "@", "Service": "@", "DataPlane": "builtin"},
@@ -100,7 +101,7 @@ BODIES = {
 """``@`` stands for the name of an object."""
 PARAMETERS = (
     "enable=true&source=@&destination=@&by=destination&name=@&address=10.0.0.9:8300&seconds=1"
-    "&to=9&cas=9&host=@&resource=key&access=read"
+    "&to=9&cas=9&host=@&service-name=@&resource=key&access=read"
 )
 
 
@@ -128,7 +129,8 @@ async def create_objects(cluster):
     )
     await asyncio.sleep(40.0)  # until coordinates and flows are written
 
-    await cluster.manage("PUT", "/v1/lictor/maintenance", {"ServiceName": NAME, "Force": True})
+    maintenance = {"ServiceName": "consul", "Reason": NAME, "Force": True}
+    await cluster.manage("PUT", "/v1/lictor/maintenance", maintenance)
     adoption = adoption_body(cluster.world.host("s0").runtime.clock.wall(), NAME, "former")
     await cluster.manage("PUT", "/v1/lictor/hosts/adopt", adoption)
     await cluster.apply(SetHostStatuses("dc1", (HostStatus(name=NAME),)))

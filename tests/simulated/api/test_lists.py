@@ -107,9 +107,6 @@ async def fill(user):
         ):
             own = {"ID": f"{name}-{service['Name']}", "Port": 1}
             await user.put("/agent/service/register", {**service, **own})
-        await user.put("/lictor/maintenance", {
-            "Node": "s0", "ServiceID": f"{name}-far", "Force": True,
-        })  # fmt: skip
         await user.put(f"/kv/{name}", b"")
         await user.put(f"/event/fire/{name}", b"")
         await user.entry("service-defaults", name)
@@ -136,6 +133,8 @@ async def fill(user):
     await asyncio.sleep(40.0)  # until coordinates and flows are written
     now = user.cluster.world.host("s0").runtime.clock.wall()
     await user.put("/lictor/hosts/adopt", adoption_body(now, "a", "b"))
+    for name in ("way", "consul"):
+        await user.put("/lictor/maintenance", {"ServiceName": name, "Force": True})
     for name in ("q1", "q2"):
         await user.ask("POST", "/lictor/invitations", {})
         await user.put("/session/create", {})

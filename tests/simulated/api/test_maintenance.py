@@ -161,7 +161,7 @@ async def test_maintenance_needs_the_right_to_write_its_target(cluster):
         (ROOT, team, {"ServiceName": "db"}, "service-name=db"),
     )
     status, text = await cluster.request("c", "PUT", PATH, {"Node": "far"}, token=admin)
-    assert (status, b"db" in text) == (409, False)
+    assert (status, b"db" in text, b"rpc" in text) == (409, False, False)
     for owner, other, body, _ in cases:
         forced = body | {"Force": True}
         assert await cluster.status("c", "PUT", PATH, forced, token=other) == 403

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat import durations
 from lictor.registry.errors import RegistryError
@@ -59,7 +60,10 @@ def list_maintenance(request: Request) -> ListMaintenance:
 
 
 def _as_conflict(error: RegistryError) -> RegistryError:
-    return StatusError(409, str(error)) if error.code is ErrorCode.CONFLICT else error
+    """The guard's refusal as a 409. Its text becomes a question, so it loses the RPC prefix."""
+    if error.code is not ErrorCode.CONFLICT:
+        return error
+    return StatusError(409, str(error).replace(phrases.RPC_CALL_FAILED, ""))
 
 
 @route("PUT", PATH, acl="node:write,service:write", body=MaintenanceBody, reword=_as_conflict)
