@@ -57,7 +57,8 @@ def watch(
 
     Without CHILD, prints the current data as JSON and exits. Otherwise runs CHILD
     at once and after every change, with the data as JSON on stdin and its index
-    in CONSUL_INDEX. The watch ends if CHILD fails.
+    in CONSUL_INDEX. The watch ends if CHILD fails. With -type=event, the first run
+    gets the agent's recent events, and each later run only the new ones.
 
     With -delta the data is one event of the change stream, and no change is
     skipped. Without CHILD, each event is printed as a line until Ctrl-C.
@@ -77,14 +78,13 @@ def watch(
     view = view_of(type, _parameters(given))
     with error_prefix(phrases.AGENT_QUERY_FAILED), suppress(PermissionDenied):
         agent.get("/v1/agent/self")  # only whether it answers, so agent:read is not needed
-    watcher = Watcher(agent, view, on_error=_log_error)
+    changes = Watcher(agent, view, on_error=_log_error).changes()
     if not args:
-        _, value = watcher.next()
+        _, value = next(changes)
         echo_data(to_json(value))
         return
     with suppress(KeyboardInterrupt), termination_interrupts() as interrupts:
-        while True:
-            index, value = watcher.next()
+        for index, value in changes:
             _run(args, interrupts, shell=shell, index=index, value=value)
 
 

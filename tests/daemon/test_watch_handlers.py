@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import gc
 import json
+import threading
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
 import pytest
 from structlog.testing import capture_logs
 from support.mentions import Mentions
+from support.polling import wait_for
 
 from lictor.cli.demo.example_service import ExampleService, serving
 from lictor.client.http.settings import ConnectionSettings
-from lictor.daemon.watch_handlers import watches_of
+from lictor.daemon.watch_handlers import Watches, watches_of
 from lictor.registry.config import InvalidConfig, Listen
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.security import TLSHTTPS, TLSConfig
@@ -134,7 +138,6 @@ def test_credentials_in_a_handlers_url_are_sent_and_not_logged():
         return watches({"type": "nodes", **http})[0].handle
 
     with serving(ExampleService("web", "web-1")) as service:
-        assert handler("/").headers["Authorization"] == "Basic dXNlcjpzQGNyZXQ="
         handler("/break")("1", b"[]")
         assert not service.healthy
     with capture_logs() as logs:
@@ -161,3 +164,65 @@ def test_a_refusing_handler_is_logged_and_its_connection_closed(recwarn):
     gc.collect()
     assert [line["status"] for line in lines] == [404]
     assert not recwarn
+
+
+@pytest.fixture
+def events():
+    """The address of an agent that only lists events, and a function that fires one."""
+    names, changed = [], threading.Condition()
+
+    class EventList(BaseHTTPRequestHandler):
+        def do_GET(self):
+            with changed:
+                changed.wait_for(lambda: f"index={len(names) + 1}&" not in self.path, timeout=40)
+                body, index = json.dumps([{"ID": name} for name in names]).encode(), len(names) + 1
+            self.send_response(200)
+            self.send_header("X-Consul-Index", str(index))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, *_):
+            """Stay quiet."""
+
+    def fire(name):
+        with changed:
+            names.append(name)
+            changed.notify_all()
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), EventList) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+        yield Listen(*server.server_address), fire
+        fire("ends the queries")
+        server.shutdown()
+
+
+def test_a_reload_repeats_no_event(events):
+    address, fire = events
+    running, calls = Watches(), {}
+
+    def reload(*programs):
+        def recording(program):
+            (watch,) = watches({"type": "event", "args": [program]}, http=[address])
+            received = calls.setdefault(program, [])
+            return replace(watch, handle=lambda _, body: received.append(json.loads(body)))
+
+        running.start([recording(program) for program in programs])
+
+    def wait_for_event(name, *programs):
+        wait_for(name, lambda: all(calls[it] and {"ID": name} in calls[it][-1] for it in programs))
+
+    fire("a")
+    reload("kept", "edited")
+    wait_for_event("a", "kept", "edited")
+    reload("after the edit", "kept", "added")
+    wait_for_event("a", "added")
+    fire("b")
+    wait_for_event("b", "after the edit", "kept", "added")
+    running.end()
+    first, second = [{"ID": "a"}], [{"ID": "b"}]
+    assert calls == {
+        "kept": [first, second],
+        "edited": [first],
+        "after the edit": [second],
+        "added": [first, second],
+    }

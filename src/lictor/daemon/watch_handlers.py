@@ -8,26 +8,23 @@ Source: the settings and defaults of Consul 1.8.7. The error messages are our ow
 
 from __future__ import annotations
 
-import http.client
 import os
 import string
 import subprocess
 import tempfile
 import threading
-import urllib.error
-import urllib.request
-from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from operator import attrgetter
 from typing import Any, Final, TypeAlias, override
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.parse import quote, urlsplit
 
 import msgspec
 import structlog
 
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.credentials import Credentials
-from lictor.client.http.proxy import is_loopback
 from lictor.client.http.settings import ConnectionSettings
 from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
@@ -38,9 +35,11 @@ from lictor.registry.model.redaction import shown_webhook, without_secrets
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import Supervision
-from lictor.runtime.tls_context import client_context
+from lictor.runtime.tls_context import HTTP1, client_context
+from lictor.watch import webhook
+from lictor.watch.events import DeliveredEvents
 from lictor.watch.loop import Watcher, pause
-from lictor.watch.plans import View, view_of
+from lictor.watch.plans import EVENT, View, view_of
 
 SHOWN_BYTES: Final = 4096
 """The maximum handler output that is logged."""
@@ -65,6 +64,8 @@ class Watch:
     """The connection settings for its queries."""
     name: str = ""
     """Its type and target, for the log."""
+    definition: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """Its settings without the token, by which a reload recognizes it."""
 
 
 def watches_of(
@@ -116,13 +117,16 @@ class Watches:
         self._default_token = default_token
         self._ended = threading.Event()
         self._credentials: list[_WatchCredentials] = []
+        self._delivered: list[tuple[Watch, DeliveredEvents]] = []
 
     def start(self, watches: Sequence[Watch]) -> None:
-        """Replace the running watches with ``watches``."""
+        """Replace the running watches with ``watches``. No delivered event is repeated."""
         self.end()
         ended = self._ended = threading.Event()
         self._credentials = [_WatchCredentials(it.agent, self._default_token) for it in watches]
-        for each in zip(watches, self._credentials, strict=True):
+        delivered = _inherit(self._delivered, watches)
+        self._delivered = list(zip(watches, delivered, strict=True))
+        for each in zip(watches, self._credentials, delivered, strict=True):
             threading.Thread(target=_follow, args=(*each, ended), name="watch", daemon=True).start()
 
     def replace_tokens(self, watches: Sequence[Watch]) -> None:
@@ -135,24 +139,41 @@ class Watches:
         self._ended.set()
 
 
+def _inherit(
+    running: Sequence[tuple[Watch, DeliveredEvents]], watches: Sequence[Watch]
+) -> list[DeliveredEvents]:
+    """For each of ``watches``, the events that its predecessor among ``running`` has delivered.
+
+    The predecessor has the same definition, or else watches the same events with another handler.
+    """
+    unclaimed = [(watch, delivered) for watch, delivered in running if watch.view.kind == EVENT]
+    inherited: dict[int, DeliveredEvents] = {}
+    for identity in (attrgetter("definition"), attrgetter("view")):
+        for position, watch in enumerate(watches):
+            same = [pair for pair in unclaimed if identity(pair[0]) == identity(watch)]
+            if same and position not in inherited:
+                unclaimed.remove(same[0])
+                inherited[position] = same[0][1]
+    return [inherited.get(position) or DeliveredEvents() for position in range(len(watches))]
+
+
 def _reachable(address: Listen) -> Listen:
     """The address to dial for ``address``: loopback for a wildcard."""
     everywhere = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  (to dial, not to bind)
     return Listen(everywhere.get(address.host, address.host), address.port)
 
 
-def _follow(watch: Watch, credentials: Credentials, ended: threading.Event) -> None:
+def _follow(
+    watch: Watch, credentials: Credentials, delivered: DeliveredEvents, ended: threading.Event
+) -> None:
     def on_error(text: str) -> None:
         if not ended.is_set():
             log.error("watch failed", watch=watch.name, reason=text)
 
     client = HTTPClient(watch.agent)
     client.credentials = credentials
-    watcher = Watcher(client, watch.view, on_error=on_error, ended=ended)
-    while True:
-        index, value = watcher.next()
-        if ended.is_set():
-            return
+    watcher = Watcher(client, watch.view, on_error=on_error, ended=ended, delivered=delivered)
+    for index, value in watcher.changes():
         watch.handle(index, to_json(value, indent=None).encode() + b"\n")
 
 
@@ -211,43 +232,37 @@ class Post:
 
     url: str
     method: str
-    headers: Mapping[str, str]
+    headers: webhook.Headers
     timeout: float
     verify: bool
     watch: str = ""
 
     @property
     def shown(self) -> str:
-        """The URL for the log: without its path and query, which may hold a secret."""
-        return shown_webhook(self.url)
+        """The URL for the log: without its user, path and query, which may hold a secret."""
+        parts = urlsplit(self.url)
+        return shown_webhook(parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl())
 
     def __call__(self, index: str, body: bytes) -> None:
         """Send the request and log the result."""
-        headers = {**self.headers, "Content-Type": "application/json", "X-Consul-Index": index}
+        headers = (("Content-Type", "application/json"), ("X-Consul-Index", index))
+        request = webhook.Request(self.method, self.url, self.headers, headers, body)
         named = log.bind(watch=self.watch, handler=self.shown)
         try:
-            request = urllib.request.Request(  # noqa: S310  (the operator's own)
-                self.url, data=body, headers=headers, method=self.method
+            status, output = webhook.deliver(
+                request,
+                timeout=self.timeout,
+                tls=client_context(verify=self.verify, protocols=HTTP1),
+                keep=SHOWN_BYTES,
             )
-            with self._opener().open(request, timeout=self.timeout) as response:
-                output = response.read(SHOWN_BYTES).decode(errors="replace")
-        except urllib.error.HTTPError as error:
-            with error:
-                output = error.read(SHOWN_BYTES).decode(errors="replace")
-            status = error.code
-            named.error("watch handler failed", status=status, output=output)
-        except (OSError, ValueError, http.client.HTTPException) as error:
+        except webhook.NotDelivered as error:
             named.error("watch handler not reached", error=str(error))
+            return
+        text = output.decode(errors="replace")
+        if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
+            named.debug("watch handler done", output=text)
         else:
-            named.debug("watch handler done", output=output)
-
-    def _opener(self) -> urllib.request.OpenerDirector:
-        """An opener that uses the environment's HTTP proxy, except for loopback."""
-        handlers: list[urllib.request.BaseHandler]
-        handlers = [urllib.request.HTTPSHandler(context=client_context(verify=self.verify))]
-        if is_loopback(urlsplit(self.url).hostname or ""):
-            handlers.append(urllib.request.ProxyHandler({}))
-        return urllib.request.build_opener(*handlers)
+            named.error("watch handler failed", status=status, output=text)
 
 
 # -- parsing --------------------------------------------------------------------------------------
@@ -269,7 +284,9 @@ def _watch(definition: Mapping[str, Any], agent: ConnectionSettings) -> Watch:
     except Failure as failure:
         shown = " ".join(to_json(without_secrets(definition)).split())
         raise InvalidConfig(f"watches: {failure}, in {shown}") from failure
-    return Watch(view, handle, msgspec.structs.replace(agent, stale=stale, **common), name)
+    settings = {key: value for key, value in definition.items() if key.lower() != "token"}
+    agent = msgspec.structs.replace(agent, stale=stale, **common)
+    return Watch(view, handle, agent, name, settings)
 
 
 def _take(rest: dict[str, Any], name: str, kind: type, default: Any) -> Any:
@@ -330,19 +347,6 @@ def _command(words: Any, line: Any, watch: str) -> Handle:
     return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], watch)
 
 
-def _without_credentials(url: str) -> tuple[str, dict[str, str]]:
-    """``url`` without its user and password, and the header that sends them."""
-    try:
-        parts = urlsplit(url)
-    except ValueError as error:
-        raise Failure("'path' is not a valid URL") from error
-    if parts.username is None:
-        return url, {}
-    pair = b":".join(unquote_to_bytes(each or "") for each in (parts.username, parts.password))
-    bare = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
-    return bare, {"Authorization": f"Basic {b64encode(pair).decode()}"}
-
-
 def _post(settings: Any) -> Post:
     if not isinstance(settings, Mapping):
         raise Failure("expected a block of settings")
@@ -360,13 +364,17 @@ def _post(settings: Any) -> Post:
         timeout = durations.parse(str(settings.get("timeout") or f"{HTTP_TIMEOUT:g}s"))
     except durations.InvalidDuration as error:
         raise Failure(f'"timeout": {error}') from error
-    url, authorization = _without_credentials(str(path))
-    headers = {"User-Agent": "lictor-agent", **authorization} | {
-        str(name): ", ".join(map(str, value)) if isinstance(value, list) else str(value)
-        for name, value in (settings.get("header") or {}).items()
-    }
+    try:
+        urlsplit(str(path))
+    except ValueError as error:
+        raise Failure('"path" is not a valid URL') from error
+    headers = tuple(
+        (str(name), str(value))
+        for name, values in (settings.get("header") or {}).items()
+        for value in (values if isinstance(values, list) else [values])
+    )
     return Post(
-        url=url,
+        url=str(path),
         method=str(settings.get("method") or "POST"),
         headers=headers,
         timeout=timeout,

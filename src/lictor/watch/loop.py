@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from lictor.client.core.requests import Read
@@ -16,8 +16,11 @@ from lictor.client.threads import ThreadGroup
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.watchdog import now
 
-from .plans import View
+from .events import DeliveredEvents
+from .plans import EVENT, View
 
+WAIT: Final = 300.0
+"""Seconds that a query blocks. The agent's default may be longer than the client waits."""
 RETRY: Final = 5.0
 MAX_RETRY: Final = 180.0
 """Seconds. The n-th consecutive failure waits n squared times :data:`RETRY`."""
@@ -26,7 +29,8 @@ MAX_RETRY: Final = 180.0
 class Watcher:
     """A watch on one view, with its last value. Methods block; run each in its own thread.
 
-    ``on_error`` receives every failure. The watch stops once ``ended`` is set.
+    ``on_error`` receives every failure. The watch stops once ``ended`` is set. An event watch
+    skips the events in ``delivered``, which it may share with the watch that it replaces.
     """
 
     def __init__(
@@ -36,20 +40,22 @@ class Watcher:
         *,
         on_error: Callable[[str], None],
         ended: threading.Event | None = None,
+        delivered: DeliveredEvents | None = None,
     ) -> None:
         self._group = ThreadGroup(agent)
         self._agent = agent
         self._view = view
         self._on_error = on_error
         self._ended = ended or threading.Event()
+        self._delivered = delivered or DeliveredEvents()
         read = Read(view.path, self._parse, view.query, self._is_key)
-        self._query = BlockingQuery(read, wait=None, by_hash=view.by_hash)
+        self._query = BlockingQuery(read, wait=WAIT, by_hash=view.by_hash)
 
-    def next(self) -> tuple[str, Any]:
-        """Wait for the next change; the first call returns at once.
+    def changes(self) -> Iterator[tuple[str, Any]]:
+        """The current value at once, and then each change, until the watch has ended.
 
-        Returns the index (``0`` for a hash-based view) and the value. Failures are reported and
-        retried.
+        Yields the index (``0`` for a hash-based view) and the value, which the caller must deliver.
+        Failures are reported and retried.
         """
         failures = 0
         while not self._ended.is_set():
@@ -63,9 +69,12 @@ class Watcher:
                 self._pause(delay)
                 continue
             failures = 0
-            if is_new:
-                return ("0" if self._view.by_hash else self._query.index), self._query.value
-        return "0", None
+            if not is_new or self._ended.is_set():
+                continue
+            value = self._query.value
+            if self._view.kind == EVENT and (value := self._delivered.claim(value)) is None:
+                continue
+            yield ("0" if self._view.by_hash else self._query.index), value
 
     def _pause(self, duration: float) -> None:
         """Wait before a retry, but not once a credential's file has been replaced."""

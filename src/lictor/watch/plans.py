@@ -24,7 +24,9 @@ SERVICE: Final[tuple[str, ...]] = (
     "Locality",
 )
 """The fields of a service instance, in order."""
-UPSTREAM: Final = ("DestinationType", "DestinationNamespace", "Datacenter", "LocalBindAddress")
+UPSTREAM: Final = frozenset(
+    {"DestinationType", "DestinationNamespace", "Datacenter", "LocalBindAddress", "Config"}
+)
 """Upstream fields that are omitted when empty."""
 DEFINITION: Final = {
     "Interval": "0s",
@@ -107,6 +109,17 @@ def _entry(body: bytes) -> Any:
     return _entries(body)[0]
 
 
+class _Event(msgspec.Struct):
+    """What a watch needs of an event."""
+
+    id: str = msgspec.field(name="ID")
+
+
+def _events(body: bytes) -> Any:
+    msgspec.json.decode(body, type=compiled(list[_Event]))  # refuses any other answer
+    return msgspec.json.decode(body)
+
+
 def _checks(body: bytes) -> Any:
     return [_check(one) for one in msgspec.json.decode(body, type=list[dict[str, Any]])]
 
@@ -161,6 +174,7 @@ def _ask_service(parameters: Parameters) -> tuple[str, Query]:
 
 
 AGENT_SERVICE: Final = "agent_service"
+EVENT: Final = "event"
 PLANS: Final = {
     "key": Plan(
         frozenset({"key"}), lambda p: (f"/v1/kv/{p['key'].removeprefix('/')}", {}), _entry, "key"
@@ -180,7 +194,9 @@ PLANS: Final = {
         needs="service",
     ),
     "checks": Plan(frozenset({"service", "state", "filter"}), _ask_checks, _checks),
-    "event": Plan(frozenset({"name"}), lambda p: ("/v1/event/list", {"name": p.get("name")})),
+    EVENT: Plan(
+        frozenset({"name"}), lambda p: ("/v1/event/list", {"name": p.get("name")}), _events
+    ),
     AGENT_SERVICE: Plan(
         frozenset({"service_id"}),
         lambda p: (f"/v1/agent/service/{p.get('service_id', '')}", {}),

@@ -59,8 +59,39 @@ def test_a_child_is_run_once_for_each_change(lictor, key, agent, tmp_path):
     assert values == ["MQ==", "Mg==", None, "Mw=="]
     assert lines[1::2] == ["5", "7", "8", "3"]
     # each query blocks on the last index seen
-    indexes = [one.partition("index=")[2] for one in agent.requests[1:]]
+    indexes = [one.partition("index=")[2].partition("&")[0] for one in agent.requests[1:]]
     assert indexes == ["", "5", "5", "6", "7", "8"]
+
+
+def test_a_query_tells_the_agent_how_long_to_block(lictor, key, agent):
+    key(("MQ==", 5), ("Mg==", 6))
+    lictor("watch", "-type=key", "-key=k", "test $CONSUL_INDEX != 6")
+    assert "wait=" in agent.requests[-1]  # the agent's default for events outlasts the client
+
+
+@pytest.mark.parametrize(
+    ("lists", "calls"),
+    [
+        pytest.param(["ab", "abc", "abcde"], ["ab", "c", "de"], id="growing"),
+        pytest.param(["", "a"], ["", "a"], id="empty at first"),
+        pytest.param(["abc", "bcd", "fgh"], ["abc", "d", "fgh"], id="the buffer wraps"),
+        pytest.param(["ab", None, "", "c"], ["ab", "c"], id="the agent restarts"),
+        pytest.param(["ab", "", "ab", "abc"], ["ab", "c"], id="denied for a while"),
+        pytest.param(["ab", "ba", "bca"], ["ab", "c"], id="another agent answers"),
+    ],
+)
+def test_a_child_gets_each_event_once(lictor, agent, reply, pauses, tmp_path, lists, calls):
+    def response(names):
+        if names is None:
+            return reply(500, b"shutting down")
+        body = json.dumps([{"ID": name} for name in names]).encode()
+        return reply(200, body, {"X-Consul-Index": str(ord(names[-1]) if names else 1)})
+
+    agent.answers["GET /v1/event/list"] = [response(names) for names in [*lists, "z"]]
+    log = tmp_path / "log"
+    lictor("watch", "-type=event", f"cat >> {log}; test $CONSUL_INDEX != {ord('z')}")
+    received = map(json.loads, log.read_text().splitlines())
+    assert ["".join(event["ID"] for event in call) for call in received] == [*calls, "z"]
 
 
 def test_a_failure_is_retried_with_backoff(lictor, agent, reply, pauses):
