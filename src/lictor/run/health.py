@@ -133,8 +133,8 @@ class _UnixSocket(SystemNetwork):
     async def connect_stream[ProtocolT: asyncio.BaseProtocol](
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
-        async with asyncio.timeout(timeout):
-            return await asyncio.get_running_loop().create_unix_connection(factory, self._path)
+        """A Unix socket accepts or refuses at once."""
+        return await asyncio.get_running_loop().create_unix_connection(factory, self._path)
 
 
 async def _no_lookup(host: str) -> list[str]:

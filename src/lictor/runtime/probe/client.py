@@ -136,8 +136,11 @@ async def _send(runtime: Runtime, request: Request, deadline: float) -> Response
     transport, connection = await _connect(runtime, location, deadline)
     try:
         if location.scheme == "https":
-            remaining = deadline - clock.now()
-            transport = await _secure(transport, connection, request, location, timeout=remaining)
+            try:
+                async with clock.timeout(deadline - clock.now()):
+                    transport = await _secure(transport, connection, request, location)
+            except TimeoutError as error:
+                raise TimedOut("timed out waiting for the TLS handshake") from error
             if transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2":
                 await preload(f"{__package__}.http2")
                 from .http2 import Http2Exchange
@@ -183,29 +186,21 @@ async def _connect(
 
 
 async def _secure(
-    transport: asyncio.Transport,
-    connection: _Connection,
-    request: Request,
-    location: Location,
-    *,
-    timeout: float,
+    transport: asyncio.Transport, connection: _Connection, request: Request, location: Location
 ) -> asyncio.Transport:
     if connection.early_data:  # it must not pass for a part of the protected response
         raise NoResponse(WITHOUT_TLS)
     if transport.is_closing():
         raise NoResponse(_CLOSED)
     try:
-        async with asyncio.timeout(timeout):
-            secured = await asyncio.get_running_loop().start_tls(
-                transport,
-                connection,
-                request.tls(PROTOCOLS),
-                server_hostname=request.server_name or location.host,
-            )
+        secured = await asyncio.get_running_loop().start_tls(
+            transport,
+            connection,
+            request.tls(PROTOCOLS),
+            server_hostname=request.server_name or location.host,
+        )
     except ssl.SSLError as error:
         raise NotConnected(location.host, location.port, error) from error
-    except TimeoutError as error:
-        raise TimedOut("timed out waiting for the TLS handshake") from error
     except ConnectionError as error:
         raise NoResponse(_CLOSED) from error
     except (OSError, ValueError) as error:  # from the TLS settings or the server name

@@ -16,9 +16,11 @@ from hyperframe.exceptions import HyperframeError
 from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
 
 from .request import NoResponse
-from .response import MAX_HEAD_BYTES, MIN_READ_COST
+from .response import MIN_READ_COST
 
 STREAM: Final = 1
+MAX_HEADER_BYTES: Final = 256 * 1024
+"""Lower than for HTTP/1, since decoding them holds up the event loop."""
 WENT_AWAY: Final = "the server went away"
 _FRAME_HEADER_BYTES: Final = 9
 _CONFIGURATION: Final = H2Configuration(
@@ -33,8 +35,7 @@ class Frames:
 
     def __init__(self, max_bytes: int) -> None:
         self.h2 = H2Connection(_CONFIGURATION)
-        self.h2.DEFAULT_MAX_HEADER_LIST_SIZE = MAX_HEAD_BYTES
-        self.h2.decoder.max_header_list_size = MAX_HEAD_BYTES
+        self.h2.decoder.max_header_list_size = MAX_HEADER_BYTES
         self.h2.initiate_connection()
         self.is_going_away = False
         self._max_bytes = max_bytes

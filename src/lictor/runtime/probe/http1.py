@@ -112,18 +112,20 @@ class Http1Exchange(Exchange):
                 raise NoResponse(f"more than {MAX_INTERIM_RESPONSES} interim responses")
             return
         encoding = headers.get(b"transfer-encoding", b"").lower()
+        is_chunked = encoding.endswith(b"chunked") and version >= b"1.1"
+        length = None if is_chunked else headers.get(b"content-length")
+        if length and status not in _WITHOUT_BODY:
+            if not _LENGTH.fullmatch(length):
+                raise _invalid("its Content-Length is not a number")
+            self._missing_bytes = int(length)
         if self._is_head or status in _WITHOUT_BODY:
             self.is_done = True
-        elif encoding.endswith(b"chunked") and version != b"1.0":
+        elif is_chunked:
             self._chunks = httptools.HttpResponseParser(self)
             self._chunks.set_dangerous_leniencies(
                 lenient_optional_cr_before_lf=True, lenient_spaces_after_chunk_size=True
             )
             self._chunks.feed_data(_CHUNKED_HEAD)
-        elif length := headers.get(b"content-length"):
-            if not _LENGTH.fullmatch(length):
-                raise _invalid("its Content-Length is not a number")
-            self._missing_bytes = int(length)
         self._begin_response(status, reason.decode(errors="replace"), headers)
 
 

@@ -78,6 +78,11 @@ class Location(NamedTuple):
     credentials: bytes | None
     """``user:password``."""
 
+    @property
+    def origin(self) -> tuple[str, str, int]:
+        """The scheme, host and port."""
+        return self.scheme, self.host, self.port
+
 
 def parse_url(url: str) -> Location:
     """Split ``url``, and escape only what a request line cannot hold. Raises NoResponse."""
@@ -151,12 +156,14 @@ def redirected(request: Request, status: int, reference: str) -> Request:
 
     Credentials stay with the scheme, host and port for which they were written.
     """
+    location = parse_url(request.url)
+    origin = urlsplit(request.url)._replace(path="", query="", fragment="").geturl()
     try:
-        url, is_absolute = urljoin(request.url, reference), bool(urlsplit(reference).netloc)
-        is_same_origin = parse_url(url)[:3] == parse_url(request.url)[:3]
+        url = urljoin(origin + location.target, reference)
+        is_same_origin = parse_url(url).origin == location.origin
+        dropped = {"host"} if urlsplit(reference).scheme else set()
     except (ValueError, NoResponse) as error:
         raise NoResponse("redirected to a URL that is not valid") from error
-    dropped = {"host"} if is_absolute else set()
     if not is_same_origin:
         dropped |= _CREDENTIALS
     headers = tuple(header for header in request.headers if header[0].lower() not in dropped)
