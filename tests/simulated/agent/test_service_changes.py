@@ -103,6 +103,18 @@ async def test_an_external_instance_keeps_its_checks_and_its_other_fields(cluste
     assert await cluster.status("s0", "PUT", EXTERNAL.partition("?")[0], CHANGE) == 400
 
 
+@pytest.mark.parametrize("path", [LOCAL, EXTERNAL])
+@simulated(1)
+async def test_an_instance_in_maintenance_changes_and_stays_in_maintenance(cluster, path):
+    if path == LOCAL:
+        await cluster.call("s0", "PUT", REGISTER, WEB)
+    else:
+        await cluster.call("s0", "PUT", "/v1/catalog/register", external() | {"Check": None})
+    await cluster.call("s0", "PUT", "/v1/lictor/maintenance", {"ServiceName": "web", "Force": True})
+    assert await cluster.call("s0", "PUT", path, CHANGE) == await listed(cluster) == CHANGED
+    assert await cluster.get("s0", "/v1/health/service/web?passing") == []
+
+
 @simulated(1)
 async def test_an_external_instance_of_another_datacenter_changes_there(cluster):
     await cluster.add_datacenter()

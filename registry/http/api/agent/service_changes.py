@@ -35,6 +35,7 @@ from lictor.registry.model.commands.txn import (
     Reading,
     ServiceOperation,
 )
+from lictor.registry.model.maintenance.record import target_of
 from lictor.registry.model.questions.catalog import NodeChecks, ReadNode
 from lictor.registry.model.questions.txn import ReadOperations
 from lictor.registry.model.records import SERF_HEALTH, NodeService
@@ -135,8 +136,9 @@ async def _try_in_catalog(
     checks = [check for check in node_checks if check.service_id == service_id]
     after = changed(before, change, checks=len(checks))
     operations: list[Operation] = [ServiceOperation("cas", node, after)]
-    if after.tags != before.tags:  # a check copies the tags when it is written
-        operations += (CheckOperation("cas", check) for check in checks)
+    if after.tags != before.tags:
+        # A check copies the tags when it is written. The first operation writes a maintenance's.
+        operations += (CheckOperation("cas", check) for check in checks if target_of(check) is None)
     settled = _settled(await request.write(ApplyOperations(tuple(operations))))
     if not (reasons := _reasons(settled)):
         return after
