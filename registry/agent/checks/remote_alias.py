@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import structlog
@@ -23,7 +24,7 @@ RETRY: Final = 5.0
 """Seconds before a failed read is retried; meanwhile the check is unchanged."""
 
 WAIT: Final = 60.0
-"""Seconds after which the service is looked up again even if no check changed."""
+"""Seconds after which the target is read again even if nothing changed."""
 
 
 async def follow_remote(
@@ -34,17 +35,22 @@ async def follow_remote(
     report: Callable[[CheckResult], None],
 ) -> None:
     """Report the target's aggregated health at every change, until cancelled."""
-    index = 0
+    of_checks, of_services = NodeChecks(rules.alias_node), NodeServices(rules.alias_node)
+    indexes: dict[NodeChecks | NodeServices, int] = {}
     while True:
         try:
-            checks = await registry.read(NodeChecks(rules.alias_node), index=index, wait=WAIT)
-            services = (await registry.read(NodeServices(rules.alias_node))).value
+            if indexes:
+                await _wait_for_change(registry, indexes)
+            checks = await registry.read(of_checks)
+            instances = await registry.read(of_services)
         except RegistryError as error:
             log.warning("failed to read alias target", check=check_id, error=str(error))
-            index = 0  # the servers may come back with lower indexes
+            indexes = {}  # the servers may come back with lower indexes
             await clock.sleep(RETRY)
             continue
-        index = max(checks.index, 1)
+        # an instance without checks comes and goes without a change of the node's checks
+        indexes = {of_checks: checks.index, of_services: instances.index}
+        services = instances.value
         if services is None:
             report(
                 CheckResult(
@@ -62,3 +68,22 @@ async def follow_remote(
                 )
             )
         await clock.sleep(0)  # yield, in case the read did not block
+
+
+async def _wait_for_change(
+    registry: Registry, indexes: Mapping[NodeChecks | NodeServices, int]
+) -> None:
+    """Wait until the answer to one of the questions has passed its index. Raises RegistryError."""
+    reads = [
+        asyncio.ensure_future(registry.read(question, index=max(index, 1), wait=WAIT))
+        for question, index in indexes.items()
+    ]
+    try:
+        done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for read in reads:
+            read.cancel()
+        await asyncio.gather(*reads, return_exceptions=True)
+    for read in reads:
+        if read in done:
+            read.result()
