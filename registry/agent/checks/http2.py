@@ -1,11 +1,13 @@
 """H2PING and gRPC checks, over the ``h2`` library. Imported when the first such check runs.
 
-Source: RFC 9113; gRPC over HTTP/2; grpc.health.v1.
+Source: RFC 9113; gRPC over HTTP/2.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
+from math import ceil
 from typing import Final, override
 from urllib.parse import unquote_to_bytes
 
@@ -22,6 +24,7 @@ from lictor.registry.model.records import CRITICAL, PASSING
 from lictor.runtime.interfaces import Clock, Network
 
 from .dial import SYSTEM_TLS, CheckTLS, dial, failed, timeout_of
+from .grpc_health import health_request, health_status
 from .result import CheckResult, ProbeFailed
 
 FRAME_HEADER: Final = 9
@@ -33,7 +36,9 @@ PING_PAYLOAD: Final = b"lictor!!"
 STREAM: Final = 1
 WENT_AWAY: Final = "the server went away"
 
-HEALTH: Final = ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")
+GRPC_CONTENT_TYPE: Final = re.compile(rb"application/grpc($|[+;])")
+MAX_TIMEOUT_MS: Final = 99_999_999
+"""``grpc-timeout`` has at most eight digits."""
 GRPC_CODES: Final = (
     "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound",
     "AlreadyExists", "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted",
@@ -56,7 +61,8 @@ class Client(asyncio.Protocol):
         self.done = asyncio.Event()
         self.failure = ""
         self.headers: dict[bytes, bytes] = {}
-        """Of the response, with its trailers."""
+        self.trailers: dict[bytes, bytes] = {}
+        """The headers that ended the response, which may be its only ones."""
         self.body = bytearray()
         self._buffer = bytearray()
         self._received = 0
@@ -111,10 +117,16 @@ class Client(asyncio.Protocol):
 
     def _handle(self, event: events.Event) -> None:
         match event:
-            case events.ResponseReceived() | events.TrailersReceived():
-                self.headers.update(event.headers)
+            case events.ResponseReceived():
+                self.headers = dict(event.headers)
+                if event.stream_ended:
+                    self.trailers = self.headers
+            case events.TrailersReceived():
+                self.trailers = dict(event.headers)
             case events.DataReceived():
                 self.body += event.data
+                # without it, a large response would stall below our limit until the timeout
+                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
             case events.StreamReset():
                 self._finish("the server reset the stream")
             case events.StreamEnded():
@@ -155,11 +167,12 @@ async def probe_grpc(
         ":authority": address.encode("ascii", "replace").decode(),
         "content-type": "application/grpc",
         "te": "trailers",
+        "grpc-timeout": f"{min(ceil(timeout_of(rules) * 1000), MAX_TIMEOUT_MS)}m",
         "user-agent": phrases.CHECK_USER_AGENT,
     }
     client = Client()
     client.h2.send_headers(STREAM, list(headers.items()))
-    client.h2.send_data(STREAM, _health_request(service), end_stream=True)
+    client.h2.send_data(STREAM, health_request(service), end_stream=True)
     try:
         await _exchange(
             client, network, clock, rules, address, tls=tls if rules.grpc_use_tls else None
@@ -168,43 +181,30 @@ async def probe_grpc(
         return _rpc_error("DeadlineExceeded", str(error))
     except ProbeFailed as error:
         return failed(error, "gRPC status Unavailable: ")
-    code = client.headers.get(b"grpc-status")
+    return _grpc_result(client, rules.grpc)
+
+
+def _grpc_result(client: Client, target: str) -> CheckResult:
+    """The result for the whole response that ``client`` has received."""
+    code = client.trailers.get(b"grpc-status")
     if code is None:
         http = client.headers.get(b":status", b"").decode("ascii", "replace")
         return _rpc_error("Internal", f"the response has no grpc-status (HTTP status {http})")
-    if code != b"0":
-        message = unquote_to_bytes(client.headers.get(b"grpc-message", b""))
+    if not code or code.strip(b"0"):
+        message = unquote_to_bytes(client.trailers.get(b"grpc-message", b""))
         return _rpc_error(_CODE_NAMES.get(code, "Unknown"), message.decode(errors="replace"))
-    status = health(bytes(client.body))
+    if not GRPC_CONTENT_TYPE.match(client.headers.get(b"content-type", b"")):
+        return _rpc_error("Unknown", "the content type of the response is not application/grpc")
+    status = health_status(bytes(client.body))
     if status is None:
-        return CheckResult(CRITICAL, f"gRPC check {rules.grpc}: no health service answered")
+        return CheckResult(CRITICAL, f"gRPC check {target}: no health service answered")
     if status != "SERVING":
-        return CheckResult(CRITICAL, f"gRPC check {rules.grpc}: the status is {status}")
-    return CheckResult(PASSING, f"gRPC check {rules.grpc}: success")
+        return CheckResult(CRITICAL, f"gRPC check {target}: the status is {status}")
+    return CheckResult(PASSING, f"gRPC check {target}: success")
 
 
 def _rpc_error(code: str, description: str) -> CheckResult:
     return CheckResult(CRITICAL, f"gRPC status {code}: {description}")
-
-
-def _health_request(service: str) -> bytes:
-    """A length-prefixed ``HealthCheckRequest``."""
-    name = service.encode()[:8192]  # fits one frame, and its length a varint of two bytes
-    high, low = divmod(len(name), 128)
-    message = bytes((0x0A, low | 128, high) if high else (0x0A, low)) + name if name else b""
-    return b"\x00" + len(message).to_bytes(4) + message
-
-
-def health(data: bytes) -> str | None:
-    """The status in a length-prefixed ``HealthCheckResponse``; ``None`` when there is none."""
-    if len(data) < 5 or data[0] != 0:
-        return None
-    message = data[5 : 5 + int.from_bytes(data[1:5], "big")]
-    if not message:
-        return HEALTH[0]  # protobuf leaves zeros out
-    if message[0] != 0x08 or len(message) < 2 or message[1] >= len(HEALTH):
-        return None
-    return HEALTH[message[1]]
 
 
 async def _exchange(

@@ -14,7 +14,7 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
-from .result import CheckResult, ProbeFailed
+from .result import CheckResult, ProbeFailed, readable
 
 DEFAULT_TIMEOUT: Final = 30.0
 
@@ -58,7 +58,7 @@ async def probe(prober: ScriptProber, rules: CheckRules, *, keep: int) -> CheckR
 
 def evaluate(ran: CommandResult, *, timeout: float) -> CheckResult:
     """The check result for a command: exit code 0 passes, 1 warns, the rest is critical."""
-    output = ran.output.decode("utf-8", "replace")
+    output = readable(ran.output.decode("utf-8", "surrogateescape"))
     if ran.total > len(ran.output):
         output = f"The last {len(ran.output)} of {ran.total} bytes:\n{output}"
     if ran.exit_code is None:

@@ -69,7 +69,11 @@ async def test_an_h2ping_check_ends_in_time():
         assert found == ("critical", Mentions("timed out"))
 
 
-HEAD = frame(HEADERS, 0x4, 1, b"\x88")
+def head(*fields):
+    return frame(HEADERS, 0x4, 1, hpack.Encoder().encode([(":status", "200"), *fields]))
+
+
+HEAD = head(("content-type", "application/grpc"))
 
 
 def trailers(code, message=""):
@@ -96,6 +100,14 @@ RESET = frame(RST_STREAM, 0, 1, bytes(4))
         (health_response(8, 2), "critical", "gRPC check {}: the status is NOT_SERVING"),
         (health_response(), "critical", "gRPC check {}: the status is UNKNOWN"),
         (health_response(8, 99), "critical", "gRPC check {}: no health service answered"),
+        (health_response(18, 1, 0, 8, 2, 8, 129, 0), "passing", "gRPC check {}: success"),
+        (health_response(8, 1, 8, 2), "critical", "gRPC check {}: the status is NOT_SERVING"),
+        (health_response(8, 1, 18, 5), "critical", "gRPC check {}: no health service answered"),
+        (
+            head() + PADDED_DATA + trailers(0),
+            "critical",
+            "gRPC status Unknown: the content type of the response is not application/grpc",
+        ),
         (HEAD + PADDED_DATA + trailers(0), "passing", "gRPC check {}: success"),
         (health_response(8, 1, code=13), "critical", "gRPC status Internal: "),
         (health_response(8, 1, code="x"), "critical", "gRPC status Unknown: "),
