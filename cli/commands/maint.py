@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
@@ -130,7 +131,7 @@ def _target(node: str | None, service: str, service_name: str | None) -> Target 
 
 
 def _check_action(
-    *, enable: bool, disable: bool, lists_all: bool, starting: dict[str, object]
+    *, enable: bool, disable: bool, lists_all: bool, starting: Mapping[str, object]
 ) -> None:
     if enable and disable:
         raise Failure("Error: -enable and -disable exclude each other")

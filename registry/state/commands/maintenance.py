@@ -81,7 +81,7 @@ def start(tx: Transaction, write: StartMaintenance) -> MaintenanceEntry:
             "not follow it; run `lictor maint -enable` on the host"
         )
     old = state.maintenance.rows.get(write.target.key)
-    target = _in_catalog(state, write.target) or (old and old.target)
+    target = _in_catalog(state, write.target) or (old.target if old else None)
     if target is None:
         code = ErrorCode.UNKNOWN_SERVICE if write.target.scope != "node" else ErrorCode.UNKNOWN_NODE
         raise NotFound(f"{write.target.title} is not in the catalog", code=code)
@@ -128,7 +128,7 @@ def end(tx: Transaction, write: EndMaintenance) -> bool:
 def expire(tx: Transaction, write: ExpireMaintenance) -> bool:
     """End the maintenance, unless it was prolonged since the leader looked."""
     record = tx.state.maintenance.rows.get(write.target.key)
-    due = record and record.expires_at
+    due = record.expires_at if record else None
     if due is not None and due <= tx.time:
         end(tx, EndMaintenance(write.target))
     return True
@@ -138,10 +138,10 @@ def _in_catalog(state: State, target: Target) -> Target | None:
     """``target`` as the catalog spells it, and with the service of an instance."""
     if target.scope == "node":
         node = state.nodes.rows.get(target.node.lower())
-        return node and Target(node.name)
+        return Target(node.name) if node else None
     if target.scope == "instance":
         row = state.services.rows.get((target.node.lower(), target.service_id))
-        return row and Target(row.node, row.service.id, row.service.name)
+        return Target(row.node, row.service.id, row.service.name) if row else None
     spellings = {
         name
         for row in maintenance.instances_of(state, target.service_name)

@@ -102,6 +102,16 @@ async def test_both_kinds_are_listed_and_each_ends_alone(cluster, lictor):
     assert (await lictor(cluster, *kept, "-disable")).code == 1
 
 
+@simulated(1)
+async def test_an_external_instance_in_maintenance_can_change_its_tags(cluster):
+    body = {"Node": "far", "Address": "10.9.0.1", "Service": {"Service": "web"}}
+    await cluster.call("s0", "PUT", "/v1/catalog/register", body)
+    await cluster.call("s0", "PUT", PATH, {"ServiceName": "web", "Force": True})
+    await cluster.call("s0", "PUT", "/v1/lictor/catalog/service/web?node=far", {"AddTags": ["t"]})
+    (check,) = await cluster.get("s0", "/v1/health/checks/web")
+    assert (check["Status"], check["ServiceTags"]) == ("critical", ["t"])
+
+
 class Terminal(io.TextIOWrapper):
     def isatty(self):
         return True
