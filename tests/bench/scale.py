@@ -111,6 +111,14 @@ BENCHMARKS = (
         ),
     ),
     Benchmark(
+        module="bench.check_rounds",
+        quick=("--checks", "200", "--seconds", "4"),
+        figures=(
+            figure("CPU time of a round of 2,000 HTTP checks", "s", both("round_cpu")),
+            figure("a registration beside them, on a quarter core", "s", both("slowest_call")),
+        ),
+    ),
+    Benchmark(
         module="bench.fleet",
         quick=("--agents", "10", "--ended", "2", "--idle", "5"),
         figures=(

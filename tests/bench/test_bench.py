@@ -130,6 +130,7 @@ CATALOG = {
     for side, rate, size in (("lictor", 500.0, 3300.0), ("consul", 1000.0, 13_200.0))
 }
 CHECKS = {"slow": 0.015, "cpu": 0.33}
+ROUNDS = {side: {"round_cpu": 0.5, "slowest_call": 1.0} for side in ("lictor", "consul")}
 FLEET = {"idle_cpu": 0.0014, "bytes_per_agent": 400_000.0, "all_seen": 15.3}
 
 
@@ -137,7 +138,7 @@ def test_scale_benchmarks_are_rows_of_the_table():
     lines = [
         each
         for benchmark, outcome in zip(
-            scale.BENCHMARKS, (WATCHERS, CATALOG, CHECKS, FLEET), strict=True
+            scale.BENCHMARKS, (WATCHERS, CATALOG, CHECKS, ROUNDS, FLEET), strict=True
         )
         for each in scale.lines_of(benchmark, outcome)
     ]
