@@ -44,7 +44,7 @@ _COMMANDS: Final = frozenset(
 
 _HOST_COMMANDS: Final = frozenset(
     {"dns", "doctor", "info", "leave", "maint", "members", "monitor", "reload"}
-    | {"services deregister"}
+    | {"services deregister", "services update"}
 )
 """Those that the local agent authorizes itself."""
 

@@ -414,7 +414,11 @@ class Agent:
         if service_id not in self.local.services:
             raise NotFound(f'this agent has no service with the ID "{service_id}"')
         if service_id in self._configured.service_ids:
-            refuse_origin(service_id, "the agent's configuration, which `lictor reload` applies")
+            service = self.local.services[service_id]
+            owner_id = service.record.proxy.destination_service_id if service.sidecar else ""
+            file = self.identity.service_files.get(owner_id or service_id)
+            place = f"the agent's file {file}" if file else "the agent's configuration"
+            refuse_origin(service_id, f"{place}, which `lictor reload` applies")
         refuse_origin(service_id, self._registrations.origin_of(service_id))
 
     async def deregister_service(self, service_id: str, *, token: str = "") -> None:

@@ -40,6 +40,8 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a proxy in another network can reach the agent's API."""
     expose_min_port: int = 21500
     expose_max_port: int = 21755
+    service_files: dict[str, str] = {}
+    """By instance ID, the file that defines a configured service."""
 
     @property
     def node(self) -> Node:
@@ -77,6 +79,7 @@ def configured_identity(config: AgentConfig, *, node_id: str) -> AgentIdentity:
         serves_other_networks=serves_other_networks(config),
         expose_min_port=config.ports.expose_min_port,
         expose_max_port=config.ports.expose_max_port,
+        service_files=config.service_files,
     )
 
 

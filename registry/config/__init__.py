@@ -126,6 +126,7 @@ def load(
         interfaces=None if is_other_host else interfaces,
         problems=problems,
     )
+    config = msgspec.structs.replace(config, service_files=sources.service_files(layers))
     if dev and not config.node_id:
         config = msgspec.structs.replace(config, node_id=uuid4(rng))
     validation.check(config, read=read)

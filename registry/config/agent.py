@@ -403,6 +403,9 @@ class AgentConfig(Section, frozen=True):
     services: tuple[dict[str, Any], ...] = ()
     """Service definitions, keys as in ``PUT /v1/agent/service/register``."""
 
+    service_files: dict[str, str] = field(default_factory=dict)
+    """By instance ID, the file that defines a service; none for one that a flag defines."""
+
     checks: tuple[dict[str, Any], ...] = ()
     """Check definitions, keys as in ``PUT /v1/agent/check/register``."""
 

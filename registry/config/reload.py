@@ -34,7 +34,12 @@ def reload(running: AgentConfig, read_again: AgentConfig) -> Reloaded:
         for name in ("services", "checks")
         if getattr(running, name) != getattr(read_again, name)
     ]
-    config = msgspec.structs.replace(config, services=read_again.services, checks=read_again.checks)
+    config = msgspec.structs.replace(
+        config,
+        services=read_again.services,
+        service_files=read_again.service_files,
+        checks=read_again.checks,
+    )
     return Reloaded(config, tuple(applied), tuple(ignored))
 
 

@@ -109,6 +109,16 @@ def anchor(settings: dict[str, Any], file: str) -> None:
             secret.block[secret.file_key] = str(directory / value)
 
 
+def service_files(layers: Sequence[tuple[str, dict[str, Any]]]) -> dict[str, str]:
+    """By instance ID, the last file among ``layers`` that defines the service."""
+    return {
+        service.get("id") or service.get("name", ""): str(Path(file).absolute())
+        for file, layer in layers
+        for service in layer.get("services", ())
+        if file
+    }
+
+
 def path_format(name: str) -> str | None:
     """The format that the extension of ``name`` implies."""
     suffix = name.rpartition(".")[2].lower()

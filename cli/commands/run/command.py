@@ -181,6 +181,7 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         envoy_flags = _envoy_flags(values) if data_plane == "envoy" else ()
     return RunPlan(
         service=service,
+        definition_file=_shown_path(values["definition"]),
         is_port_auto=values["port"] == AUTO,
         command=tuple(map(os.fsencode, args)),
         check=values["check"] or "tcp",
@@ -205,6 +206,11 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         keys=keys_plan(values, service["Name"], has_program=bool(args)),
         login=login_plan(values),
     )
+
+
+def _shown_path(path: str) -> str:
+    """``path`` for a message that is read elsewhere: absolute, and valid UTF-8."""
+    return path and bytes(Path(path).absolute()).decode(errors="replace")
 
 
 def _last_port(ports: tuple[int | str, ...]) -> int | str:

@@ -29,7 +29,7 @@ _PREFIXES: Final = {
     "DELETE": ("/v1/config/", "/v1/lictor/history/"),
     "PUT": (
         "/v1/lictor/rollback/", "/v1/agent/service/deregister/", "/v1/agent/service/maintenance/",
-        "/v1/agent/check/",
+        "/v1/agent/check/", "/v1/lictor/agent/service/", "/v1/lictor/catalog/service/",
     ),
     "POST": ("/v1/lictor/kv/",),
 }  # fmt: skip

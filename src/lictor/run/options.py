@@ -53,6 +53,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     service: dict[str, Any]
     """The service definition as the API takes it, from the file and the flags."""
+    definition_file: str
+    """The absolute path of ``-definition``; empty without one."""
     is_port_auto: bool
     command: tuple[bytes, ...]
     """Empty if something else starts the program. Arguments need not be UTF-8."""

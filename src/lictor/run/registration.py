@@ -32,6 +32,8 @@ from .waiting import Deadline
 
 TTL: Final = 15.0
 """Seconds without a heartbeat after which the instance is critical."""
+MAX_SHOWN_PATH: Final = 512
+"""Characters. The agent refuses an origin of more than 1024."""
 RELEASE_TIMEOUT: Final = 10.0
 """Seconds for the node proxy to close the listener of an instance that has just ended."""
 
@@ -94,7 +96,10 @@ async def define(
 def _origin(plan: RunPlan) -> str:
     """Where the tags and the metadata of this run are written."""
     where = f"in /etc/lictor-run/{plan.unit}.env" if plan.unit else f"process {os.getpid()}"
-    return f"the flags -tag and -meta of `lictor run` ({where}), or the file of its -definition"
+    flags = f"the flags -tag and -meta of `lictor run` ({where})"
+    if not plan.definition_file:
+        return flags
+    return f"{plan.definition_file[-MAX_SHOWN_PATH:]}, and {flags}"
 
 
 async def send_definition(agent: AgentLink, definition: Definition) -> None:

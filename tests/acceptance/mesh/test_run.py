@@ -126,9 +126,10 @@ def test_the_check_keeps_the_file_limit_and_a_restart_bears_a_lowered_one(runs, 
     run.until("the restart", lambda: run.output == "1000\n300\n")
 
 
-def test_a_failing_check_shows_its_cause_and_the_flags_own_the_tags(runs, node):
-    flags = "-name=sick", "-port=auto", "-check-command=echo no such user; exit 3", *mesh()
-    run = runs.start(*flags, "--", "sleep", "600")
+def test_a_failing_check_shows_its_cause_and_the_flags_own_the_tags(runs, node, tmp_path):
+    (file := tmp_path / "sick.hcl").write_text('service { name = "sick" }')
+    flags = f"-definition={file}", "-port=auto", "-check-command=echo no such user; exit 3"
+    run = runs.start(*flags, *mesh(), "--", "sleep", "600")
 
     def outputs():
         return [check["Output"] for check in node.get("/v1/health/checks/sick")]
@@ -138,6 +139,7 @@ def test_a_failing_check_shows_its_cause_and_the_flags_own_the_tags(runs, node):
         path = f"/v1/lictor/agent/service/{service_id}"
         refusal = node.request("PUT", path, '{"AddTags": ["a"]}')
         assert (refusal.status, f"process {run.process.pid}" in refusal.text) == (409, True)
+        assert str(file) in refusal.text
     run.process.terminate()
     run.wait()
 

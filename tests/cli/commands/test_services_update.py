@@ -32,7 +32,7 @@ def register_external(client, node, service_id, **fields):
     client.http.put("/v1/catalog/register", body=body)
 
 
-@pytest.mark.parametrize("service_id", ["web-1", "a/b?"])
+@pytest.mark.parametrize("service_id", ["web-1", "a//b?"])
 def test_it_changes_a_local_instance_and_prints_the_result(update, client, service_id):
     client.agent.register("web", service_id=service_id, tags=["old"], meta={"gone": ""})
     flags = "-add-tag=new", "-remove-tag=old", "-set-meta=k=a=b", "-remove-meta=gone"
