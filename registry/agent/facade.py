@@ -143,6 +143,8 @@ class AgentFacade(Agent):
         self._reread = reread
         self.needs_restart: tuple[str, ...] = ()
         """The changed settings that the last reload could not apply."""
+        self.key_warning = ""
+        """What the last reload had to say about a changed gossip key."""
         self._tls_in_use = tls_in_use
         self.leaves = LeafCerts(
             runtime,

@@ -12,10 +12,12 @@ from random import SystemRandom
 
 from lictor.cli.commands.init.inventory import LOOPBACK
 from lictor.cli.commands.init.plan import HOST_FILES
+from lictor.daemon.host_env import read_secret_outside_unit
 from lictor.daemon.hosts.defaults import source_address
 from lictor.daemon.preflight import check_host, check_settings
 from lictor.registry.config import AgentConfig, Listen, Loaded, load
 from lictor.registry.config.enrolled import enrolled_defaults
+from lictor.registry.config.secrets.files import stand_in
 from lictor.registry.hosts.credentials import Credentials, Enrollment
 from lictor.registry.hosts.messages import Grant, Placement
 
@@ -43,6 +45,8 @@ def preview(request: Request, facts: Facts, source: Source) -> Loaded:
         defaults=lambda given: enrolled_defaults(
             held, given, lambda: facts.addresses, source_address
         ),
+        # The files of a folder are not in their place yet.
+        read_secret=stand_in if facts.folder_files else read_secret_outside_unit,
     )
     check_settings(loaded.config)
     if source is Source.EXISTING and not facts.is_enrolled:  # else a start writes the TLS files

@@ -25,7 +25,8 @@ from .templates import is_generated
 _BOOTSTRAP_SETTINGS: Final = ("bootstrap", "bootstrap_expect")
 _CLUSTER_SETTINGS: Final = (
     *_BOOTSTRAP_SETTINGS,
-    *("retry_join", "start_join", "encrypt", "tls", "acl.tokens", "enroll_file", "domain"),
+    *("retry_join", "start_join", "encrypt", "encrypt_file", "tls", "acl.tokens"),
+    *("enroll_file", "domain"),
 )
 _REJOIN: Final = (
     "To rejoin, run `lictor host remove NAME` and `lictor host invite` on another host, and then "

@@ -14,8 +14,8 @@ from lictor.registry.http.routing.routes import Route
 from lictor.runtime.interfaces import Clock
 
 DEFAULT_LIMIT: Final = "max_body_size"
+"""The field of ``HTTPConfig`` for ``limits.http_max_request_body_size``."""
 TXN_LIMIT: Final = "txn_max_req_len"
-"""The names of the settings that limit body sizes."""
 
 
 class BodyReader:
@@ -72,4 +72,5 @@ class BodyReader:
 
 def _too_large(size: str, limit: int, setting: str) -> TooLarge:
     message = f"the body{size} {phrases.TOO_LARGE}: the limit is {limit} bytes"
-    return TooLarge(message if setting == DEFAULT_LIMIT else f"{message} (limits.{setting})")
+    name = "http_max_request_body_size" if setting == DEFAULT_LIMIT else setting
+    return TooLarge(f"{message} (limits.{name})")

@@ -163,10 +163,10 @@ class RunningAgent:
         if "watches" in reloaded.applied or has_new_paths:
             self._watch(watches)
         self.config = reloaded.config
-        needs_restart = reloaded.ignored
+        needs_restart, self.host.key_warning = reloaded.ignored, ""
         if "encrypt" in needs_restart and read_again.encrypt and self._pools:
             needs_restart = tuple(path for path in needs_restart if path != "encrypt")
-            await self._offer_key(read_again.encrypt)
+            self.host.key_warning = await self._offer_key(read_again.encrypt)
         self.host.needs_restart = needs_restart
         log.info(
             "configuration reloaded",

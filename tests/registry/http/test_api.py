@@ -138,7 +138,7 @@ async def test_blocked_endpoints_are_refused_before_their_method(runtime):
 @pytest.mark.parametrize(
     ("path", "setting", "more"),
     [
-        ("/v1/session/create", "max_body_size", ""),
+        ("/v1/session/create", "max_body_size", "limits.http_max_request_body_size"),
         ("/v1/txn", "txn_max_req_len",
          "limits.txn_max_req_len"),
     ],

@@ -1,5 +1,6 @@
 """A changed ``encrypt`` at a reload neither splits the cluster nor brings back a removed key."""
 
+import json
 from base64 import b64encode
 
 import pytest
@@ -27,10 +28,10 @@ async def reload(cluster, name, key):
     """The warnings about the key."""
     cluster.settings["encrypt"] = key
     with capture_logs() as logs:
-        assert await cluster.status(name, "PUT", "/v1/agent/reload") == 200
+        response = await cluster.response(name, "PUT", "/v1/agent/reload")
     assert key not in str(logs)
-    assert "encrypt" not in cluster.agents[name].host.needs_restart
-    return [line["event"] for line in logs if "gossip key" in line["event"]]
+    assert response.status == 200
+    return json.loads(response.headers.get("x-lictor-warnings", "[]"))
 
 
 async def keys(cluster):

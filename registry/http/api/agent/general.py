@@ -197,6 +197,8 @@ async def reload(request: Request) -> Reply[Empty]:
     warnings = await request.agent.refused_services()
     if settings := request.agent.needs_restart:
         warnings.append(f"these settings change only at a restart: {', '.join(settings)}")
+    if request.agent.key_warning:
+        warnings.append(request.agent.key_warning)
     return Reply(headers={WARNINGS: json.dumps(warnings)}) if warnings else DONE
 
 
