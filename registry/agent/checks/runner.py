@@ -17,7 +17,7 @@ import msgspec
 import structlog
 
 from lictor.registry.backend.interface import Registry
-from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.compat.durations import NANOSECONDS, Duration
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Runtime
@@ -319,7 +319,7 @@ class Runner:
     async def _run(self, check: _Check) -> None:
         try:
             async with self._command_slot() if check.kind in COMMANDS else self._network_slots:
-                result = await self._probe_in_time(check)
+                result = await self._probe_in_time(check, self._routed(check.id, check.rules), 1)
             if not check.status:
                 self._has_first_result.set()
             check.status = result.status
@@ -332,23 +332,21 @@ class Runner:
         self._schedule.put(check.id, check.due)
         self._report(check.id, result)
 
-    async def _probe_in_time(self, check: _Check) -> CheckResult:
+    async def _probe_in_time(self, check: _Check, rules: CheckRules, attempt: int) -> CheckResult:
         """Probe, and again if the check would turn critical because the agent was late."""
-        clock, rules = self._runtime.clock, self._routed(check.id, check.rules)
+        clock = self._runtime.clock
+        began, check.lag = clock.now(), 0.0
+        run = Run(self._runtime, self._probers, rules, self.limit(rules))
+        result = await self._probe(check.id, check.kind, run)
+        if result.status != CRITICAL or check.status == CRITICAL or attempt == MAX_ATTEMPTS:
+            return result
         timeout = script.timeout_of(rules) if rules.command else timeout_of(rules)
-        for _ in range(MAX_ATTEMPTS):
-            began, check.lag = clock.now(), 0.0
-            run = Run(self._runtime, self._probers, rules, self.limit(rules))
-            result = await self._probe(check.id, check.kind, run)
-            if result.status != CRITICAL or check.status == CRITICAL:
-                break
-            now = clock.now()
-            lag = max(check.lag, now - self._wakes_at)
-            if now - began < timeout - BATCH_PAUSE or lag < timeout * LAG_SHARE:
-                break
-            timeout *= 2
-            rules = msgspec.structs.replace(rules, timeout=int(timeout * NANOSECONDS))
-        return result
+        has_timed_out = clock.now() - began >= timeout - BATCH_PAUSE  # timers are that coarse
+        was_late = max(check.lag, clock.now() - self._wakes_at) >= timeout * LAG_SHARE
+        if not (has_timed_out and was_late):
+            return result
+        rules = msgspec.structs.replace(rules, timeout=Duration(round(2 * timeout * NANOSECONDS)))
+        return await self._probe_in_time(check, rules, attempt + 1)
 
     @asynccontextmanager
     async def _command_slot(self) -> AsyncIterator[None]:

@@ -114,11 +114,11 @@ async def probe(
 async def _probe_grpc(runtime: Runtime, address: Address, service: str, timeout: float) -> Result:
     await preload("lictor.registry.agent.checks.http2")
     from lictor.registry.agent.checks.http2 import probe_grpc
-    from lictor.registry.compat.durations import NANOSECONDS
+    from lictor.registry.compat.durations import NANOSECONDS, Duration
     from lictor.registry.model.definitions import CheckRules
 
     target = f"{address}/{service}" if service else str(address)
-    rules = CheckRules(grpc=target, timeout=round(timeout * NANOSECONDS))
+    rules = CheckRules(grpc=target, timeout=Duration(round(timeout * NANOSECONDS)))
     result = await probe_grpc(runtime.network, runtime.clock, rules)
     return Result(result.status, result.output)
 

@@ -118,12 +118,14 @@ async def fetch(runtime: Runtime, request: Request) -> Response:
         NoResponse: no status came. The subclasses in this module say more.
     """
     deadline = runtime.clock.now() + request.timeout
+    reference = ""
     for _ in range(MAX_REQUESTS):
         response = await _send(runtime, request, deadline)
         if not _is_followed(request, response):
             return response
-        request = redirected(request, response.status, response.location)
-    raise TooManyRedirects(response.location)
+        reference = response.location
+        request = redirected(request, response.status, reference)
+    raise TooManyRedirects(reference)
 
 
 def _is_followed(request: Request, response: Response) -> bool:

@@ -63,5 +63,7 @@ class Http2Exchange(Exchange):
                     self.is_done = True
                 case events.StreamReset():
                     raise NoResponse("the server reset the stream")
+                case _:
+                    pass
             if self.is_done:
                 return
