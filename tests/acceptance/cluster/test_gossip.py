@@ -121,8 +121,9 @@ def test_a_watch_of_events_runs_its_command_for_each(pools, tmp_path):
                 wait_for("a run", lambda n=number: len(log.read_text().splitlines()) > int(n))
         finally:
             watching.terminate()
-    last = json.loads(log.read_text().splitlines()[-1])
-    assert [base64.b64decode(event["Payload"]) for event in last] == [b"1", b"2"]
+    runs = map(json.loads, log.read_text().splitlines())
+    payloads = [[base64.b64decode(event["Payload"]) for event in run] for run in runs]
+    assert payloads == [[], [b"1"], [b"2"]]
 
 
 def test_members_of_both_pools(pools, lictor):
