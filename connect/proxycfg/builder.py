@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from collections.abc import Callable
 from itertools import chain
 
 import msgspec
@@ -12,7 +13,7 @@ from lictor.connect.discovery import extension_scope, upgrades
 from lictor.connect.discovery.config_entries import AccessLogs, InstanceRateLimits, TransparentProxy
 
 from . import agent_responses as api
-from .endpoints import id_on_failed_node
+from .endpoints import id_in_maintenance, id_on_failed_node
 from .neighbors import IS_POD
 from .settings import block, merged, number, of_proxy, of_upstream, text
 from .snapshot import PERMISSIVE, TCP, Address, Bounds, Leaf, Policy, Public, Rule, Snapshot
@@ -61,8 +62,10 @@ def assemble(
     if spec.container:
         upstreams = (msgspec.structs.replace(it, has_default_timeout=False) for it in upstreams)
     identity = ServiceIdentity(roots.trust_domain, datacenter, spec.service)
-    lost = _pods_on_failed_nodes(responses)
-    parts = (responses.neighbors.applied(each, identity, spec.proxy_id, lost) for each in upstreams)
+    # Kubernetes knows nothing of maintenance, and lists a failed node's pods for most of a minute
+    neighbors = responses.neighbors.without_backends(_pods(responses, id_in_maintenance))
+    lost = _pods(responses, id_on_failed_node)
+    parts = (neighbors.applied(each, identity, spec.proxy_id, lost) for each in upstreams)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -105,12 +108,12 @@ def assemble(
     )
 
 
-def _pods_on_failed_nodes(responses: AgentResponses) -> set[str]:
-    """Their proxy IDs. Kubernetes lists such a pod as ready for most of a minute."""
+def _pods(responses: AgentResponses, id_of: Callable[[api.ServiceEntry], str | None]) -> set[str]:
+    """The proxy IDs that ``id_of`` returns for the pods behind Kubernetes Services."""
     neighbors, reader = responses.neighbors, responses.reader
     services = neighbors.services if neighbors.frontends else ()
     questions = (addresses_question(name, responses.datacenter) for name in services)
-    return {id_ for question in questions for id_ in reader.projected(question, id_on_failed_node)}
+    return {id_ for question in questions for id_ in reader.projected(question, id_of)}
 
 
 def leaf_of(leaf: api.LeafCert) -> Leaf:

@@ -95,7 +95,7 @@ class CriticalConversion(Conversion, frozen=True):
     @override
     def __call__(self, instance: api.ServiceEntry) -> Endpoint | None:
         """The endpoint of ``instance``."""
-        if any(each.check_id.startswith(MAINTENANCE) for each in instance.checks or ()):
+        if id_in_maintenance(instance):
             return None
         found = super().__call__(msgspec.structs.replace(instance, checks=None))
         return found and msgspec.structs.replace(found, is_critical=True)
@@ -111,6 +111,12 @@ def id_on_failed_node(instance: api.ServiceEntry) -> str | None:
     """The ID of ``instance``, if gossip has declared its node failed."""
     checks = {(check.check_id, check.status) for check in instance.checks or ()}
     return instance.service.id if (GOSSIP_CHECK, "critical") in checks else None
+
+
+def id_in_maintenance(instance: api.ServiceEntry) -> str | None:
+    """The ID of ``instance``, if an operator has taken it or its node out."""
+    is_out = any(check.check_id.startswith(MAINTENANCE) for check in instance.checks or ())
+    return instance.service.id if is_out else None
 
 
 def _wan_address(instance: api.ServiceEntry) -> tuple[str, int]:

@@ -6,7 +6,7 @@ of two hosts have the same addresses.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Set
 from typing import Final
 
 from msgspec import Struct, field, json
@@ -73,6 +73,18 @@ class Neighbors(Struct, frozen=True):
             return json.decode(text, type=cls)
         except ValueError as error:
             raise AgentFailure(f"{NEIGHBORS} is invalid: {error}") from error
+
+    def without_backends(self, proxy_ids: Set[str]) -> Neighbors:
+        """These neighbors, with no Service leading to the pods of ``proxy_ids``."""
+        if not proxy_ids:
+            return self
+
+        def narrowed(frontend: ProxyFrontend) -> ProxyFrontend:
+            backends = (each for each in frontend.backends if each.proxy_id not in proxy_ids)
+            return replace(frontend, backends=tuple(backends))
+
+        frontends = {name: tuple(map(narrowed, each)) for name, each in self.frontends.items()}
+        return replace(self, frontends=frontends)
 
     def applied(
         self, upstream: Upstream, caller: ServiceIdentity, caller_id: str, lost: Container[str] = ()

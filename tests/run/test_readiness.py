@@ -151,10 +151,12 @@ async def test_the_time_for_a_restart_grows_with_the_first_start(first_start, fl
         ([], False),
         (["ready"], True),
         (["_node_maintenance"], False),
+        (["_node_maintenance:cluster"], False),
+        (["_service_maintenance:a:service:a"], False),
         (["_node_maintenance", "service:a-sidecar-proxy"], False),
     ],
 )
-async def test_a_unit_starts_while_its_node_is_in_maintenance(critical, waits):
+async def test_a_unit_starts_while_it_or_its_node_is_in_maintenance(critical, waits):
     checks = [{"CheckID": each, "Status": "critical"} for each in critical]
     response = SimpleNamespace(value=lambda: [{"Service": {"ID": "a"}, "Checks": checks}])
     instance = SimpleNamespace(

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from lictor.client.core.registration import KeptRegistration
 from lictor.client.errors import AgentError
+from lictor.connect.proxycfg.endpoints import MAINTENANCE
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait, shield
 
@@ -249,7 +250,7 @@ class Instance:
             if row["Service"]["ID"] in {own.id, own.proxy_id}:
                 failing = {it["CheckID"] for it in row["Checks"] if it["Status"] == "critical"}
                 # maintenance ends after the unit has started, and also fails the sidecar's check
-                return bool(failing) and "_node_maintenance" not in failing
+                return bool(failing) and not any(it.startswith(MAINTENANCE) for it in failing)
         return not (response.is_filtered or response.is_hidden)
 
     async def _probe(self) -> Result:

@@ -158,6 +158,17 @@ def test_a_pod_on_a_failed_node_gets_no_call_while_another_is_ready(first, secon
     assert set(first_choice(agent)) == expected
 
 
+@pytest.mark.parametrize("affinity", ["None", "ClientIP"])
+@pytest.mark.parametrize("check_id", ["_node_maintenance:cluster", "_service_maintenance:a"])
+@pytest.mark.parametrize(
+    ("taken_out", "expected"), [({1}, {"2:80"}), ({2}, {"1:80"}), ({1, 2}, set())]
+)
+def test_a_service_leads_to_no_pod_in_maintenance(affinity, check_id, taken_out, expected):
+    agent, check = agent_of_pod(), {"CheckID": check_id, "Status": "critical"}
+    agent.set(HEALTH, [listed(it, check) if it in taken_out else listed(it) for it in (1, 2)])
+    assert set(first_choice(agent, sessionAffinity=affinity)) == expected
+
+
 def test_session_affinity_gives_each_caller_one_pod():
     choices = (
         first_choice(agent_of_pod(), caller=caller, sessionAffinity="ClientIP")
