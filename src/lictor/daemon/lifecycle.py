@@ -373,14 +373,12 @@ class RunningAgent:
 
     def _watch(self, watches: Sequence[Watch]) -> None:
         """Replace the running watches with ``watches``."""
-        if self._watches is not None:
-            self._watches.end()
-            self._watches = None
-        if watches:
+        if watches and self._watches is None:
             from .watch_handlers import Watches
 
             self._watches = Watches(lambda: self.tokens.default if self.tokens else "")
-            self._watches.start(watches)
+        if self._watches is not None:
+            self._watches.start(watches)  # it remembers which events were delivered
 
     async def _serve_http(
         self, what: str, address: Listen, secured: Callable[[], SSLContext | None] | None = None

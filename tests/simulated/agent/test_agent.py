@@ -96,6 +96,17 @@ async def test_a_reload_that_is_refused_leaves_the_watches_alone(cluster, world,
 
 
 @simulated()
+async def test_a_reload_keeps_the_record_of_delivered_events(cluster, monkeypatch):
+    holders = []
+    monkeypatch.setattr(Watches, "start", lambda holder, _: holders.append(holder))
+    await cluster.form(1)
+    for program in ("cat", "tee"):
+        watches = [{"type": "event", "args": [program]}]
+        await cluster.agents["s0"].apply_config(cluster.config("s0", watches=watches))
+    assert holders[0] is holders[1]
+
+
+@simulated()
 async def test_of_two_reloads_at_once_the_later_counts(cluster, world, monkeypatch):
     host = world.host("s0")
     waits, racks = iter((1.0, 0.0)), iter("12")
