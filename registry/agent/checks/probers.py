@@ -6,8 +6,8 @@ import asyncio
 import os
 import signal
 import subprocess
-from contextlib import suppress
-from typing import Final, override
+from contextlib import closing, suppress
+from typing import BinaryIO, Final, override
 
 from lictor.runtime.imports import preload
 from lictor.runtime.interfaces import Clock
@@ -48,8 +48,8 @@ class _LazyContainers:
         return await RealContainers(self._host).run(container, command, timeout=timeout, keep=keep)
 
 
-class _Command(asyncio.SubprocessProtocol):
-    """Collects the output and the exit of a running command."""
+class _Command(asyncio.SubprocessProtocol, asyncio.Protocol):
+    """Collects the exit of a running command, and the output from its pipe."""
 
     def __init__(self, keep: int) -> None:
         self.tail = Tail(keep)
@@ -60,11 +60,11 @@ class _Command(asyncio.SubprocessProtocol):
         self._open = 2
 
     @override
-    def pipe_data_received(self, fd: int, data: bytes) -> None:
+    def data_received(self, data: bytes) -> None:
         self.tail.add(data)
 
     @override
-    def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
+    def eof_received(self) -> None:
         self._count_down()
 
     @override
@@ -86,24 +86,36 @@ class RealScripts:
 
     async def run(self, command: tuple[str, ...], *, timeout: float, keep: int) -> CommandResult:
         """See :class:`~.script.ScriptProber`."""
+        running, loop = _Command(keep), asyncio.get_running_loop()
         try:
-            with Supervision(grace=0.0) as supervision:
-                return await self._run(command, supervision, timeout=timeout, keep=keep)
+            # For subprocess.PIPE, uvloop makes a socket, which cannot be opened as /dev/stdout.
+            reading, writing = os.pipe()
+            with os.fdopen(writing, "wb") as output:
+                pipe, _ = await loop.connect_read_pipe(lambda: running, os.fdopen(reading, "rb"))
+                with closing(pipe), Supervision(grace=0.0) as supervision:
+                    return await self._run(command, running, output, supervision, timeout=timeout)
         except (OSError, ValueError) as error:
             raise ProbeFailed(_not_started(command[0], error)) from error
 
     async def _run(
-        self, command: tuple[str, ...], supervision: Supervision, *, timeout: float, keep: int
+        self,
+        command: tuple[str, ...],
+        running: _Command,
+        output: BinaryIO,
+        supervision: Supervision,
+        *,
+        timeout: float,
     ) -> CommandResult:
-        transport, running = await asyncio.get_running_loop().subprocess_exec(
-            lambda: _Command(keep),
+        transport, _ = await asyncio.get_running_loop().subprocess_exec(
+            lambda: running,
             *command,
             stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+            stdout=output.fileno(),
+            stderr=output.fileno(),
             env=supervision.environment(os.environ),
             start_new_session=True,
         )
+        output.close()  # the pipe now ends when the command and its children have closed it
         supervision.started(transport.get_pid())
         try:
             in_time = await self._clock.wait(running.ended, until=self._clock.now() + timeout)

@@ -228,6 +228,7 @@ OUTPUTS = (
     'echo "$INHERITED"',
     "cat; echo no input",
     "yes | head -n 1",
+    "echo by name >/dev/stdout; echo too >/dev/stderr",
     "(sleep 0.2; echo late) &",
     "sleep 1 >/dev/null 2>&1 &",
     "basename $(dirname $PWD)",
