@@ -17,7 +17,7 @@ LOCAL: Final = "localhost"
 
 
 def host_port(address: str) -> tuple[str, int]:
-    """Splits ``host:port`` and strips the brackets of an IPv6 host.
+    """Splits ``host:port`` and strips the brackets of an IPv6 host. The port may be a name.
 
     Raises:
         ValueError: it is malformed.
@@ -28,7 +28,11 @@ def host_port(address: str) -> tuple[str, int]:
         problem = "needs brackets around an IPv6 host" if many else "has no port; write host:port"
         raise ValueError(f'the address "{address}" {problem}')
     if not port.isascii() or not port.isdecimal():
-        raise ValueError(f'the port of "{address}" is not a number')
+        try:
+            port = str(socket.getservbyname(port.lower()))
+        except (OSError, ValueError) as error:
+            message = f'the port of "{address}" is not a number, and not in /etc/services'
+            raise ValueError(message) from error
     if int(port) not in _PORTS:
         raise ValueError(f'the port of "{address}" is above 65535')
     return host.removeprefix("[").removesuffix("]"), int(port)

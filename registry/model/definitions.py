@@ -47,7 +47,7 @@ class CheckRules(Record, frozen=True, kw_only=True):
     """
     interval: Duration = NONE
     """How often the check runs; less than ``1s`` counts as ``1s``. Every type needs it, except TTL
-    and alias checks. The first run is at a random time within the first interval.
+    and alias checks. A new check runs at once, and again at a random time within its interval.
     """
     timeout: Duration = NONE
     """How long one run may take. Default: ``10s``; ``30s`` for a script or Docker check."""

@@ -1,6 +1,6 @@
 """H2PING and gRPC checks, over the ``h2`` library. Imported when the first such check runs.
 
-Source: RFC 9113; gRPC over HTTP/2.
+Source: gRPC over HTTP/2.
 """
 
 from __future__ import annotations
@@ -12,29 +12,20 @@ from typing import Final, override
 from urllib.parse import unquote_to_bytes
 
 from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.exceptions import H2Error
-from hyperframe.exceptions import HyperframeError
-from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
 
 from lictor import phrases
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING
 from lictor.runtime.interfaces import Clock, Network
+from lictor.runtime.probe.frames import STREAM, WENT_AWAY, Frames
+from lictor.runtime.probe.request import NoResponse
 
 from .dial import SYSTEM_TLS, CheckTLS, dial, failed, timeout_of
 from .grpc_health import health_request, health_status
 from .result import CheckResult, ProbeFailed
 
-FRAME_HEADER: Final = 9
 MAX_RESPONSE: Final = 64 * 1024
-MIN_FRAME_COST: Final = 64
-"""Bytes that a frame counts towards ``MAX_RESPONSE`` at least, which bounds their number."""
-
 PING_PAYLOAD: Final = b"lictor!!"
-STREAM: Final = 1
-WENT_AWAY: Final = "the server went away"
 
 GRPC_CONTENT_TYPE: Final = re.compile(rb"application/grpc($|[+;])")
 MAX_TIMEOUT_MS: Final = 99_999_999
@@ -55,8 +46,8 @@ class Client(asyncio.Protocol):
     """One connection, for the one ping or request that the caller queues on ``h2``."""
 
     def __init__(self) -> None:
-        self.h2 = H2Connection(H2Configuration(validate_inbound_headers=False))
-        self.h2.initiate_connection()
+        self._frames = Frames(MAX_RESPONSE)
+        self.h2 = self._frames.h2
         self.transport: asyncio.Transport | None = None
         self.done = asyncio.Event()
         self.failure = ""
@@ -64,56 +55,23 @@ class Client(asyncio.Protocol):
         self.trailers: dict[bytes, bytes] = {}
         """The headers that ended the response, which may be its only ones."""
         self.body = bytearray()
-        self._buffer = bytearray()
-        self._received = 0
-        self._eof = "the server closed the connection"
 
     @override
     def data_received(self, data: bytes) -> None:
         if self.done.is_set():
             return
-        self._buffer += data
         try:
-            while not self.done.is_set() and (frame := self._next_frame()):
-                self._receive(frame)
-        except (H2Error, HyperframeError) as error:
-            self._finish(f"HTTP/2 protocol error: {error}")
+            for event in self._frames.events(data):
+                self._handle(event)
+        except NoResponse as error:
+            self._finish(str(error))
         if self.transport is not None:
             self.transport.write(self.h2.data_to_send())
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        self._finish(str(exc or "") or self._eof)
-
-    def _next_frame(self) -> bytes:
-        """The next whole frame; empty where there is none yet."""
-        if len(self._buffer) < FRAME_HEADER:
-            return b""
-        size = FRAME_HEADER + int.from_bytes(self._buffer[:3])
-        if size > FRAME_HEADER + self.h2.max_inbound_frame_size:
-            self._finish("not an HTTP/2 server, or a frame too large")
-        if len(self._buffer) < size:
-            return b""
-        data = bytes(self._buffer[:size])
-        del self._buffer[:size]
-        return data
-
-    def _receive(self, data: bytes) -> None:
-        frame, _ = Frame.parse_frame_header(memoryview(data[:FRAME_HEADER]))
-        if not self._received and not isinstance(frame, SettingsFrame):
-            self._finish("not an HTTP/2 server")
-        self._received += max(len(data), MIN_FRAME_COST)
-        if self._received > MAX_RESPONSE:
-            self._finish("the response is too large")
-        elif isinstance(frame, GoAwayFrame):
-            # h2 rejects every frame after a GOAWAY; by RFC 9113, 6.8, our stream may still complete
-            frame.parse_body(memoryview(data[FRAME_HEADER:]))
-            self._eof = WENT_AWAY
-            if frame.error_code or frame.last_stream_id < self.h2.highest_outbound_stream_id:
-                self._finish(WENT_AWAY)
-        else:
-            for event in self.h2.receive_data(data):
-                self._handle(event)
+        closed = WENT_AWAY if self._frames.is_going_away else "the server closed the connection"
+        self._finish(str(exc or "") or closed)
 
     def _handle(self, event: events.Event) -> None:
         match event:

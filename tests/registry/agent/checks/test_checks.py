@@ -240,6 +240,11 @@ def test_addresses_are_split(address, expected):
     assert host_port(address) == expected
 
 
+def test_a_port_may_be_named(monkeypatch):
+    monkeypatch.setattr(socket, "getservbyname", {"postgresql": 5432}.__getitem__)
+    assert host_port("db:PostgreSQL") == ("db", 5432)
+
+
 @pytest.mark.parametrize("address", ["h", "::1", "[::1]", "h:", "h:99999", "h:-1", "h:²"])
 def test_an_invalid_address_is_rejected(address):
     with pytest.raises(ValueError, match=re.escape(address)):
