@@ -7,7 +7,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-BATCH_SIZE: Final = 20
+BATCH_SIZE: Final = 30
 """Limit on the checks that start together, so that a request never waits for more."""
 
 TICK: Final = 0.05

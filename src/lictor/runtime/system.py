@@ -307,9 +307,13 @@ class SystemNetwork:
         stream = transport.get_extra_info("socket")
         if stream is None:  # uvloop's result for a stream that was lost at once
             raise ConnectionResetError(errno.ECONNRESET, "the connection was reset at once")
-        _keep_alive(stream)
-        if stream.family in {socket.AF_INET, socket.AF_INET6}:
-            _set_tcp_option(stream, int(UNACKNOWLEDGED * 1e3), "TCP_USER_TIMEOUT")
+        # uvloop's stand-in would make a socket object for each option
+        borrowed = socket.socket(stream.family, stream.type, stream.proto, stream.fileno())
+        try:
+            _keep_alive(borrowed)
+            _set_tcp_option(borrowed, int(UNACKNOWLEDGED * 1e3), "TCP_USER_TIMEOUT")
+        finally:
+            borrowed.detach()
         return transport, protocol
 
     async def serve_datagrams[ProtocolT: asyncio.BaseProtocol](

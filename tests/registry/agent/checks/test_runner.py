@@ -157,7 +157,7 @@ def test_checks_that_are_short_of_cpu_time_leave_it_to_others_and_all_get_their_
 
     with World(seed=1) as world:
         world.run(story(world.host("a").runtime))
-    assert max(waits) < 0.05
+    assert max(waits) < 0.07
     assert sum(waits) < 1.2 * 5
     assert len(asked) == 1000
 
