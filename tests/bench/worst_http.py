@@ -308,6 +308,9 @@ JSON_FIELDS = {
     "PUT /v1/connect/intentions/exact": "Action",
     "PUT /v1/connect/intentions/{id}": "Action",
     "PUT /v1/coordinate/update": "Segment",
+    "PUT /v1/lictor/agent/service/{service}": "AddTags",
+    "PUT /v1/lictor/catalog/service/{service}": "AddTags",
+    "PUT /v1/lictor/maintenance": "Reason",
     "PUT /v1/lictor/flows": "[Path",
     "POST /v1/lictor/invitations": "Name",
     "PUT /v1/lictor/hosts/adopt": "RootCertificate",
@@ -328,6 +331,8 @@ SMALL_BODIES = {
     "/v1/agent/check/register": MAX_AGENT_BODY,
     "/v1/agent/connect/authorize": MAX_AGENT_BODY,
     "/v1/agent/service/register": MAX_AGENT_BODY,
+    "/v1/lictor/agent/service/{service}": MAX_AGENT_BODY,
+    "/v1/lictor/catalog/service/{service}": MAX_AGENT_BODY,
     "/v1/query": limits.PREPARED_QUERY.maximum,
     "/v1/txn": limits.TXN_BODY.maximum,
 }
@@ -343,6 +348,7 @@ def slowest_json(route: Route, field: str, trial: Trial, size: int) -> None:
     repeats = min(values, capacity // (len(name) + 4))
     request = target_of(trial, route, UUID if "templated" not in route.path else "builtin/node")
     request += "?source=a&destination=b" if route.path.endswith("/exact") else ""
+    request += "?node=a" if route.path.startswith("/v1/lictor/catalog/service/") else ""
     for body in (
         b'{"x":[' + b"{}," * (capacity // 3) + b"{}]}",
         b'{"x":[' + b"{}," * (values - 5) + b"{}]",

@@ -11,35 +11,30 @@ import socket
 import ssl
 import string
 import threading
-from base64 import b64encode
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
-from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
+from typing import Final
+from urllib.parse import quote, urljoin
 
 from lictor.client.errors import BadConnectionSettings
-from lictor.client.http.proxy import PORTS, proxy_for
+from lictor.client.http.proxy import proxy_for
+from lictor.runtime.probe.request import (
+    FRAMING,
+    REDIRECTS,
+    REPEATING,
+    Headers,
+    Location,
+    NoResponse,
+    encode,
+    parse_url,
+)
 from lictor.runtime.watchdog import now
 
-type Headers = tuple[tuple[str, str], ...]
-
 MAX_REDIRECTS: Final = 10
-KEEP_METHOD: Final = frozenset({307, 308})
-REDIRECTS: Final = KEEP_METHOD | {301, 302, 303}
-FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
-"""Headers that describe the body as it is sent, so the configuration cannot set them."""
 
 
 class NotDelivered(Exception):
     """The request got no final response. The message holds no secret."""
-
-
-class Origin(NamedTuple):
-    """The server that a URL names."""
-
-    scheme: str
-    host: str
-    port: int
 
 
 @dataclass(frozen=True)
@@ -55,13 +50,11 @@ class Request:
     body: bytes | None = None
 
 
-def origin_of(url: str) -> Origin:
-    """The origin of ``url``; raises NotDelivered unless it is a valid HTTP or HTTPS URL."""
-    with suppress(ValueError):
-        parts = urlsplit(url)
-        if parts.scheme in PORTS and parts.hostname:
-            return Origin(parts.scheme, parts.hostname, parts.port or PORTS[parts.scheme])
-    raise NotDelivered("not a valid http:// or https:// URL")
+def _location_of(url: str) -> Location:
+    try:
+        return parse_url(url)
+    except NoResponse as error:
+        raise NotDelivered(str(error)) from error
 
 
 def redirected(request: Request, status: int, location: str) -> Request:
@@ -72,28 +65,25 @@ def redirected(request: Request, status: int, location: str) -> Request:
     """
     try:
         url = urljoin(request.url, location)
-        old, new = origin_of(request.url), origin_of(url)
-    except (ValueError, NotDelivered) as error:
+        old, new = parse_url(request.url), parse_url(url)
+    except (ValueError, NoResponse) as error:
         raise NotDelivered("a redirect has no valid http:// or https:// URL") from error
     if (old.scheme, new.scheme) == ("https", "http"):
         raise NotDelivered("refused a redirect from HTTPS to HTTP")  # the body may hold secrets
-    is_upgrade = (old, new) == (("http", old.host, 80), ("https", old.host, 443))
-    configured = request.configured if old == new or is_upgrade else ()
+    is_upgrade = (old.origin, new.origin) == (("http", old.host, 80), ("https", old.host, 443))
+    configured = request.configured if old.origin == new.origin or is_upgrade else ()
     request = replace(request, url=url, configured=configured)
-    if status in KEEP_METHOD:
+    if status in REPEATING:
         return request
     return replace(request, method="HEAD" if request.method == "HEAD" else "GET", body=None)
 
 
 def header_lines(request: Request) -> Headers:
     """The headers to send, with the URL's credentials. A configured one replaces its default."""
-    parts = urlsplit(request.url)
-    defaults = {"Host": parts.netloc.rpartition("@")[2], "User-Agent": "lictor-agent"}
-    if not defaults["Host"].isascii():
-        defaults["Host"] = defaults["Host"].encode("idna").decode()
-    if parts.username is not None:
-        pair = b":".join(unquote_to_bytes(each or "") for each in (parts.username, parts.password))
-        defaults["Authorization"] = f"Basic {b64encode(pair).decode()}"
+    location = _location_of(request.url)
+    defaults = {"Host": location.authority, "User-Agent": "lictor-agent"}
+    if location.authorization:
+        defaults["Authorization"] = location.authorization
     defaults |= dict(request.headers)
     named = {name.lower() for name, _ in request.configured}
     return (
@@ -102,13 +92,6 @@ def header_lines(request: Request) -> Headers:
         *((name, value) for name, value in request.configured if name.lower() not in FRAMING),
         ("Connection", "close"),
     )
-
-
-def target_of(url: str) -> str:
-    """The path and query of ``url`` as written, with spaces and non-ASCII characters escaped."""
-    parts = urlsplit(url)
-    query = f"?{parts.query}" if "?" in url.partition("#")[0] else ""
-    return quote((parts.path or "/") + query, safe=string.punctuation)
 
 
 def deliver(
@@ -139,19 +122,20 @@ def _reason(error: Exception) -> str:
 def _exchange(
     request: Request, until: float, tls: ssl.SSLContext, keep: int
 ) -> tuple[int, str, bytes]:
-    origin, target, headers = origin_of(request.url), target_of(request.url), header_lines(request)
-    proxy = proxy_for(*origin, os.environ)
-    host, port = (proxy.host, proxy.port) if proxy else (origin.host, origin.port)
+    location, headers = _location_of(request.url), header_lines(request)
+    target = quote(encode(location.target), safe=string.punctuation)  # http.client needs ASCII
+    proxy = proxy_for(*location.origin, os.environ)
+    host, port = (proxy.host, proxy.port) if proxy else (location.host, location.port)
     login = {"Proxy-Authorization": proxy.authorization} if proxy and proxy.authorization else {}
     connection: http.client.HTTPConnection
-    if origin.scheme == "https":
+    if location.scheme == "https":
         connection = http.client.HTTPSConnection(host, port, timeout=until - now(), context=tls)
         if proxy:
-            connection.set_tunnel(origin.host, origin.port, login)
+            connection.set_tunnel(location.host, location.port, login)
     else:
         connection = http.client.HTTPConnection(host, port, timeout=until - now())
         if proxy:
-            target = f"http://{urlsplit(request.url).netloc.rpartition('@')[2]}{target}"
+            target = f"http://{location.authority}{target}"
             headers += tuple(login.items())
     with closing(connection):
         connection.connect()
@@ -169,9 +153,9 @@ def _exchange(
                     raise TimeoutError
                 # http.client decodes headers as Latin-1; this escapes the bytes that were sent
                 raw = response.getheader("Location", "").encode("latin-1")
-                location = quote(raw, safe=string.punctuation)
+                reference = quote(raw, safe=string.punctuation)
                 body = b"" if response.status in REDIRECTS else response.read(keep)
-                return response.status, location, body
+                return response.status, reference, body
         finally:
             deadline.cancel()
 

@@ -6,7 +6,7 @@ Source: the requests of Consul 1.8.7, as observed.
 from __future__ import annotations
 
 import re
-from binascii import b2a_base64
+from base64 import b64encode
 from collections.abc import Callable
 from http import HTTPStatus
 from math import inf
@@ -26,13 +26,15 @@ _TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _CONTROL_OR_SPACE: Final = re.compile(r"[\x00-\x20\x7f]")
 _ESCAPED_PATH: Final = re.compile(r"(?:[\w!$&'()*+,;=:@\[\]/.~-]|%[0-9A-Fa-f]{2})*+", re.ASCII)
-_FRAMING: Final = frozenset({"content-length", "transfer-encoding", "trailer"})
+FRAMING: Final = frozenset({"content-length", "transfer-encoding", "trailer"})
+"""Headers that describe the body as it is sent, so a definition cannot set them."""
 _CREDENTIALS: Final = frozenset(
     {"authorization", "proxy-authorization", "www-authenticate", "cookie", "cookie2"}
 )
 _METHODS_WITH_BODY: Final = frozenset({"POST", "PUT", "PATCH"})
-_REPEATING: Final = frozenset({HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT})
-REDIRECTS: Final = _REPEATING | {
+REPEATING: Final = frozenset({HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT})
+"""The redirects that keep the method and the body."""
+REDIRECTS: Final = REPEATING | {
     HTTPStatus.MOVED_PERMANENTLY,
     HTTPStatus.FOUND,
     HTTPStatus.SEE_OTHER,
@@ -75,8 +77,8 @@ class Location(NamedTuple):
     """The value of ``Host``."""
     target: str
     """The path and the query, for the request line."""
-    credentials: bytes | None
-    """``user:password``."""
+    authorization: str
+    """The value of ``Authorization`` for the URL's user and password; empty without them."""
 
     @property
     def origin(self) -> tuple[str, str, int]:
@@ -109,7 +111,7 @@ def parse_url(url: str) -> Location:
         _PORTS[parts.scheme] if port is None else port,
         authority,
         target,
-        credentials if has_user else None,
+        f"Basic {b64encode(credentials).decode()}" if has_user else "",
     )
 
 
@@ -131,21 +133,19 @@ def all_headers(request: Request, location: Location) -> list[tuple[str, str]]:
     """The headers, ``Host`` first. A written header wins over the URL. Raises NoResponse."""
     if not _TOKEN.fullmatch(request.method):
         raise NoResponse(f'Method "{request.method}" is not an HTTP method')
-    headers, credentials = [("Host", location.authority)], location.credentials
+    headers, authorization = [("Host", location.authority)], location.authorization
     for name, value in request.headers:
         if not _TOKEN.fullmatch(name) or _CONTROL.search(value):
             raise NoResponse(f"the header {name!r} has a character that HTTP does not allow")
         lower_name = name.lower()
         if lower_name == "host":
             headers[0] = ("Host", value.strip(" \t") or location.authority)
-        elif lower_name not in _FRAMING:
+        elif lower_name not in FRAMING:
             headers.append((name, value.strip(" \t")))
         if lower_name == "authorization" and value:
-            credentials = None
-    if credentials is not None:
-        headers.append(
-            ("Authorization", f"Basic {b2a_base64(credentials, newline=False).decode()}")
-        )
+            authorization = ""
+    if authorization:
+        headers.append(("Authorization", authorization))
     if request.body or request.method in _METHODS_WITH_BODY:
         headers.append(("Content-Length", str(len(request.body))))
     return headers
@@ -167,7 +167,7 @@ def redirected(request: Request, status: int, reference: str) -> Request:
     if not is_same_origin:
         dropped |= _CREDENTIALS
     headers = tuple(header for header in request.headers if header[0].lower() not in dropped)
-    if status in _REPEATING:
+    if status in REPEATING:
         return replace(request, url=url, headers=headers)
     method = "HEAD" if request.method == "HEAD" else "GET"
     return replace(request, url=url, headers=headers, method=method, body=b"")
