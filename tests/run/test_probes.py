@@ -1,13 +1,15 @@
 """The checks of ``lictor run``, against real servers and commands."""
 
 import asyncio
+import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.run.command_check import probe_command
-from lictor.run.health import MAX_EXCERPT, probe
+from lictor.run.health import MAX_EXCERPT, PROBE_TIMEOUT, probe
 from lictor.runtime.system import system_runtime
 
 pytestmark = pytest.mark.needs_linux
@@ -26,6 +28,53 @@ async def test_a_failing_check_has_the_start_of_the_body_in_one_line(status):
     assert ("no disk" in result.output) is (status == 503)
     assert result.output.isprintable()
     assert len(result.output) < 2 * MAX_EXCERPT
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP/1.1 200 OK\nContent-Length: 2\n\nok",
+        b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * 20_000,
+        b"HTTP/1.1 302 Found\r\nLocation: /away\r\nContent-Length: 0\r\n\r\n",
+    ],
+    ids=["line feeds", "endless body", "redirect"],
+)
+@pytest.mark.parametrize("is_unix", [False, True])
+async def test_a_probe_passes_as_the_kubelets_does(response, is_unix, tmp_path):
+    heads, ended = [], asyncio.Event()
+
+    async def respond(reader, writer):
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(response)
+        with suppress(ConnectionError):
+            await reader.read()
+        writer.close()
+        ended.set()
+
+    if is_unix:
+        address = Address("", 0, path=str(tmp_path / "s"))
+        server = await asyncio.start_unix_server(respond, address.path)
+    else:
+        server = await asyncio.start_server(respond, "127.0.0.1", 0)
+        address = Address(*server.sockets[0].getsockname())
+    async with server:
+        headers = (("X-A", "1"), ("X-A", "2"))
+        result = await probe(system_runtime(), address, "/is it up#/login", headers=headers)
+        await ended.wait()
+    (head,) = heads
+    assert result.status == "passing"
+    assert head.startswith(b"GET /is%20it%20up HTTP/1.1\r\n")
+    assert b"\r\nX-A: 1\r\nX-A: 2\r\n" in head
+
+
+@pytest.mark.parametrize("check", ["/", "grpc"])
+async def test_a_silent_program_fails_after_the_probes_own_timeout(check):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with asyncio.timeout(PROBE_TIMEOUT / 2):
+            result = await probe(
+                system_runtime(), Address(*silent.getsockname()), check, timeout=0.05
+            )
+    assert result.status == "critical"
 
 
 @pytest.mark.slow

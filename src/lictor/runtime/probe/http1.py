@@ -14,7 +14,7 @@ from typing import Final, override
 import httptools
 
 from .request import Location, NoResponse, Request, all_headers, encode
-from .response import HEAD_TOO_LARGE, MAX_HEAD_BYTES, MIN_READ_COST, Exchange
+from .response import HEAD_TOO_LARGE, MAX_HEAD_BYTES, Exchange
 
 MAX_INTERIM_RESPONSES: Final = 100
 
@@ -66,15 +66,14 @@ class Http1Exchange(Exchange):
         if self.response is None or self.is_done:
             return
         if self._chunks is not None:
-            self._room_bytes -= MIN_READ_COST  # endless extensions or trailers end too
             try:
                 self._chunks.feed_data(data)
             except httptools.HttpParserError, httptools.HttpParserUpgrade:
                 self.is_done = True  # broken chunks only shorten the body
         else:
             self.on_body(data[: int(min(self._missing_bytes, len(data)))])
-            self._missing_bytes -= len(data)
-        if self._missing_bytes <= 0 or self._room_bytes <= 0:
+        self._missing_bytes -= len(data)
+        if self._missing_bytes <= 0:
             self.is_done = True
 
     def on_message_complete(self) -> None:
@@ -121,6 +120,7 @@ class Http1Exchange(Exchange):
         if self._is_head or status in _WITHOUT_BODY:
             self.is_done = True
         elif is_chunked:
+            self._missing_bytes = self._room_bytes + MAX_HEAD_BYTES  # with extensions and trailers
             self._chunks = httptools.HttpResponseParser(self)
             self._chunks.set_dangerous_leniencies(
                 lenient_optional_cr_before_lf=True, lenient_spaces_after_chunk_size=True
