@@ -34,6 +34,7 @@ from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.model.redaction import shown_webhook, without_secrets
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.os_text import os_reason
+from lictor.runtime.probe.request import Headers
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.tls_context import HTTP1, client_context
 from lictor.watch import webhook
@@ -232,7 +233,7 @@ class Post:
 
     url: str
     method: str
-    headers: webhook.Headers
+    headers: Headers
     timeout: float
     verify: bool
     watch: str = ""
