@@ -44,9 +44,7 @@ class Check(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-disable", BOOL, "End a maintenance.")
 @flag("-reason", TEXT, "The reason for the maintenance, shown to operators.", default="")
 @flag("-node", TEXT, "Apply to this node of the catalog, and let the cluster keep it.")
-@flag(
-    "-service", TEXT, "Apply to the service instance with this ID instead of the node.", default=""
-)
+@flag("-service", TEXT, "Apply to the service instance with this ID instead of the node.")
 @flag("-service-name", TEXT, "Apply to all instances of this service, on every node.")
 @flag("-for", text_named("duration"), "End it by itself after this time, such as 2h.")
 @flag("-until", text_named("time"), "End it by itself at this time, in RFC 3339.")
@@ -59,7 +57,7 @@ def maint(
     disable: bool,
     reason: str,
     node: str | None,
-    service: str,
+    service: str | None,
     service_name: str | None,
     for_: str | None,
     until: str | None,
@@ -105,7 +103,7 @@ def maint(
     elif target is None:
         if for_ or until:
             raise Failure("Error: only the cluster keeps an end; add -node or -service-name")
-        _switch_mode(agent, service, reason, enable=enable)
+        _switch_mode(agent, service or "", reason, enable=enable)
     elif enable:
         body = MaintenanceBody(
             node=target.node,
@@ -121,13 +119,13 @@ def maint(
         _end(agent, target)
 
 
-def _target(node: str | None, service: str, service_name: str | None) -> Target | None:
-    """``None`` for the agent's own mode. An unset variable in a script must not select that."""
-    if node == "" or service_name == "":
-        raise Failure("Error: -node and -service-name need a name")
+def _target(node: str | None, service: str | None, service_name: str | None) -> Target | None:
+    """``None`` for the agent's own mode. An unset variable in a script must not select more."""
+    if "" in (node, service, service_name):
+        raise Failure("Error: -node, -service and -service-name must not be empty")
     if service_name and (node or service):
         raise Failure("Error: -service-name covers every node; for one instance, use -service")
-    return Target(node or "", service, service_name or "") if node or service_name else None
+    return Target(node or "", service or "", service_name or "") if node or service_name else None
 
 
 def _check_action(

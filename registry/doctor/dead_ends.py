@@ -16,6 +16,7 @@ from lictor.connect.records import POD_NAME
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, apply_filter
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.maintenance.record import is_maintenance
 from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.shell import command_line
 
@@ -26,7 +27,7 @@ from .facts import Skipped, is_healthy
 class DeadEnd(NamedTuple):
     """Why a target has no endpoint."""
 
-    kind: Literal["missing", "subset", "unhealthy"]
+    kind: Literal["missing", "subset", "unhealthy", "maintenance"]
     cause: str
     has_pods: bool = False
     """Whether all instances of its service are pods."""
@@ -141,8 +142,9 @@ def _fix(branch: Branch, end: DeadEnd) -> str:
         "missing": "Start it, or register it with a sidecar_service",
         "subset": "Start an instance whose sidecar's registration matches the filter",
         "unhealthy": "Start an instance and its sidecar, or correct their checks",
+        "maintenance": "When the work is done, end a maintenance; `lictor maint -all` says how",
     }[end.kind]
-    if end.has_pods:
+    if end.has_pods and end.kind != "maintenance":
         fix = "Make a pod ready"
         if target.service_subset:
             fix += " whose version or lictor.meta annotations match the subset's filter"
@@ -173,6 +175,8 @@ def _among(instances: Sequence[CheckServiceNode], target: Target) -> DeadEnd | N
         return DeadEnd("subset", f"{cause} ({len(instances)} in the mesh)")
     if any(is_healthy(each, only_passing=target.subset.only_passing) for each in chosen):
         return None
+    if all(any(map(is_maintenance, each.checks)) for each in chosen):
+        return DeadEnd("maintenance", "each of its instances in the mesh is in maintenance")
     if len(chosen) == 1:
         return DeadEnd("unhealthy", "its only instance in the mesh is not healthy")
     return DeadEnd("unhealthy", f"none of its {len(chosen)} instances in the mesh is healthy")

@@ -11,7 +11,9 @@ Invariants
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,6 +31,9 @@ from lictor.registry.model.records import (
 )
 
 from .store import State, Transaction
+
+_RUN_ID: Final = re.compile(r"(?P<stem>.+)-[0-9a-f]{10}", re.DOTALL)
+"""``lictor run`` ends an ID in a random suffix. The log depends on this, so it never changes."""
 
 
 def holder_of(state: State, node: str, check_id: str) -> Maintenance | None:
@@ -83,36 +88,61 @@ def follow_instance(
         if row is None or (old and new and _place(old) == _place(new)):
             continue
         name = row.service.name
-        _note_presence(tx, Target(row.node, row.service.id))
         for each_name in _names(row):
             _note_presence(tx, Target(service_name=each_name))
-        if tx.state.maintenance.count("neighbors", (row.node.lower(), name.lower())):
+        if records := list(tx.state.maintenance.by("neighbors", (row.node.lower(), name.lower()))):
+            for record in sorted(records, key=lambda record: record.target.key):
+                _note_presence(tx, record.target)
             for each in instances_of(tx.state, name, row.node):
-                if _is_loose_proxy(each.service):
+                if each.service.kind == "connect-proxy":
                     _update_instance(tx, each)
 
 
-def _is_present(state: State, target: Target) -> bool:
-    """Whether the catalog has ``target``; an instance counts only under its service's name."""
+def place_of_run(service: NodeService) -> tuple[str, str, int] | None:
+    """What an instance of ``lictor run`` keeps at a restart: its ID's stem, address and port."""
+    run_id = _RUN_ID.fullmatch(service.id)
+    return (run_id["stem"], service.address, service.port) if run_id and service.port else None
+
+
+def records_of_instance(state: State, node: str, service_id: str, name: str) -> list[Maintenance]:
+    """The records for one instance of the service ``name``, also those of an earlier run."""
+    records = state.maintenance.by("neighbors", (node.lower(), name.lower()))
+    row = state.services.rows.get((node.lower(), service_id))
+    place = place_of_run(row.service) if row else None
+    return [
+        record
+        for record in metered(records)
+        if record.target.service_id == service_id or (place and record.place_of_run == place)
+    ]
+
+
+def _is_present(state: State, record: Maintenance) -> bool:
+    """Whether the catalog has its target; an instance counts only under its service's name."""
+    target = record.target
     if target.scope == "node":
         return target.node.lower() in state.nodes.rows
     name = target.service_name.lower()
     if target.scope == "service":
         return bool(state.services.count("name", name) or state.services.count("connect", name))
     row = state.services.rows.get((target.node.lower(), target.service_id))
-    return row is not None and row.service.name.lower() == name
+    if row is not None and row.service.name.lower() == name:
+        return True
+    return record.place_of_run is not None and any(
+        each.service.name.lower() == name and place_of_run(each.service) == record.place_of_run
+        for each in instances_of(state, name, target.node)
+    )
 
 
 def _note_presence(tx: Transaction, target: Target) -> None:
     """Keep I3."""
     record = tx.state.maintenance.rows.get(target.key)
-    if record is not None and _is_present(tx.state, record.target) == bool(record.absent_since):
+    if record is not None and _is_present(tx.state, record) == bool(record.absent_since):
         since = 0 if record.absent_since else tx.time
         tx.put(tx.state.maintenance, replace(record, absent_since=since))
 
 
 def _place(row: ServiceInstance) -> tuple[object, ...]:
-    return _names(row), row.service.port
+    return _names(row), row.service.port, place_of_run(row.service)
 
 
 def _names(row: ServiceInstance) -> tuple[str, ...]:
@@ -139,9 +169,7 @@ def _records_of(state: State, row: ServiceInstance) -> Iterator[Maintenance]:
         elif table.count("neighbors", (node, name)):
             ids += ((id_, name) for id_ in _guessed_destinations(state, row, name))
     for id_, name in ids:
-        record = table.rows.get(Target(node, id_).key)
-        if record is not None and record.target.service_name.lower() == name:
-            yield record
+        yield from records_of_instance(state, node, id_, name)
     for name in _names(row):
         if (record := table.rows.get(Target(service_name=name).key)) is not None:
             yield record
@@ -156,7 +184,8 @@ def _guessed_destinations(state: State, proxy: ServiceInstance, name: str) -> li
 
 
 def _update_instance(tx: Transaction, row: ServiceInstance) -> None:
-    wanted = [_check(record, row.node, row.service) for record in _records_of(tx.state, row)]
+    records = sorted(_records_of(tx.state, row), key=lambda record: record.target.key)
+    wanted = [_check(record, row.node, row.service) for record in records]
     _update_checks(tx, row.node, row.service.id, wanted)
 
 

@@ -92,6 +92,8 @@ class Maintenance(Record, frozen=True, kw_only=True):
     """0 if it lasts until somebody ends it."""
     absent_since: int = 0
     """When the target left the catalog; 0 while it is there."""
+    place_of_run: tuple[str, str, int] | None = None
+    """What identifies an instance of ``lictor run``, which has another ID after a restart."""
     create_index: int = 0
     modify_index: int = 0
 

@@ -7,6 +7,7 @@ concurrent requests for the last two instances one is refused.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 from typing import Final
 
 from lictor.connect.records import OUTBOUND_ONLY
@@ -89,6 +90,8 @@ def start(tx: Transaction, write: StartMaintenance) -> MaintenanceEntry:
     if ends_at and ends_at <= tx.time:
         raise InvalidRequest(f"the end has passed: the leader's time is {timestamp(tx.time)}")
     healthy = [] if write.force else [it for it in _covered(state, target) if _serves(state, it)]
+    row = state.services.rows.get((target.node.lower(), target.service_id))
+    former_place = old.place_of_run if old else None
     record = Maintenance(
         target=target,
         reason=write.reason,
@@ -96,6 +99,7 @@ def start(tx: Transaction, write: StartMaintenance) -> MaintenanceEntry:
         started_at=tx.time,
         ends_at=ends_at,
         absent_since=old.absent_since if old and old.target == target else 0,
+        place_of_run=maintenance.place_of_run(row.service) if row else former_place,
     )
     tx.put(state.maintenance, record)
     if old is not None and old.target != target:
@@ -115,8 +119,26 @@ def start(tx: Transaction, write: StartMaintenance) -> MaintenanceEntry:
     tables_only=True,
 )
 def end(tx: Transaction, write: EndMaintenance) -> bool:
-    """Remove the record and its checks; return whether there was one."""
-    record = tx.delete(tx.state.maintenance, write.target.key)
+    """Remove the record and its checks; return whether there was one.
+
+    An instance also loses the records that it has from before a restart, under another ID.
+    """
+    target = write.target
+    own = tx.state.maintenance.rows.get(target.key)
+    row = tx.state.services.rows.get((target.node.lower(), target.service_id))
+    targets = [target]
+    # with a record of another service under this ID, the caller was authorized for that one only
+    if row and (own is None or own.target.service_name == row.service.name):
+        records = maintenance.records_of_instance(
+            tx.state, row.node, row.service.id, row.service.name
+        )
+        targets += sorted((record.target for record in records), key=attrgetter("key"))
+    ended = [_remove(tx, each) for each in targets]
+    return any(ended)
+
+
+def _remove(tx: Transaction, target: Target) -> bool:
+    record = tx.delete(tx.state.maintenance, target.key)
     if record is not None:
         maintenance.follow_record(tx, record.target)
     return record is not None
@@ -130,7 +152,7 @@ def expire(tx: Transaction, write: ExpireMaintenance) -> bool:
     record = tx.state.maintenance.rows.get(write.target.key)
     due = record.expires_at if record else None
     if due is not None and due <= tx.time:
-        end(tx, EndMaintenance(write.target))
+        _remove(tx, write.target)
     return True
 
 

@@ -61,6 +61,34 @@ COVERED = {
 }
 
 
+FIRST, SECOND_RUN = "app-0123456789", "app-abcdef0123"
+
+
+def run(service_id, port=80):
+    """An instance of ``lictor run``, after its sidecar."""
+    sidecar = replace(proxy("app", service_id), id=f"{service_id}-proxy")
+    program = replace(service("app"), id=service_id, port=port)
+    return [RegisterEntity(node("a"), each) for each in (sidecar, program)]
+
+
+@pytest.mark.parametrize("ending_id", [FIRST, SECOND_RUN])
+@pytest.mark.parametrize("has_crashed", [False, True])
+def test_a_run_that_restarts_at_its_port_stays_out(log, ending_id, has_crashed):
+    log.commit(*run(FIRST), StartMaintenance(Target("a", FIRST), force=True))
+    removals = [DeregisterEntity("a", service_id=id_) for id_ in (FIRST, f"{FIRST}-proxy")]
+    log.commit(*([*run(SECOND_RUN), *removals] if has_crashed else [*removals, *run(SECOND_RUN)]))
+    assert out(log) == {f"a/{SECOND_RUN}", f"a/{SECOND_RUN}-proxy"}
+    assert not log.value(ListMaintenance())[0].absent_since
+    log.commit(EndMaintenance(Target("a", ending_id)))
+    assert (out(log), log.value(ListMaintenance())) == (set(), [])
+
+
+@pytest.mark.parametrize("other", [(SECOND_RUN, 81), ("app-2", 80), ("blue-abcdef0123", 80)])
+def test_an_instance_with_another_port_or_stem_is_another_target(log, other):
+    log.commit(*run(FIRST), StartMaintenance(Target("a", FIRST), force=True), *run(*other))
+    assert out(log) == {f"a/{FIRST}", f"a/{FIRST}-proxy"}
+
+
 @TARGETS
 def test_it_outlasts_removal_registration_and_a_snapshot(log, target):
     log.commit(StartMaintenance(target, force=True))

@@ -152,6 +152,8 @@ async def test_bad_requests_change_nothing(cluster, lictor):
     assert await cluster.status("s0", "DELETE", PATH) == 400
     for flags in ("-node=", "-for=1h", "-all", "-datacenter=dc1", "-node=s0 -for= -yes"):
         assert (await lictor(cluster, "maint", "-enable", *flags.split())).code == 1, flags
+    for flags in ("-service=", "-node=s0 -service= -yes"):
+        assert (await lictor(cluster, "maint", "-enable", *flags.split())).code == 1, flags
     await asyncio.sleep(3)
     assert await cluster.get("s0", PATH) == []
 
@@ -219,3 +221,21 @@ async def test_the_doctors_command_ends_each_maintenance(cluster, lictor):
         await asyncio.sleep(3)
         assert not await advice(at), fix
     assert "service-no-healthy-instance" not in await findings(cluster)
+
+
+@simulated(1, **SAFE)
+async def test_the_doctor_names_a_maintenance_as_the_cause_of_a_dead_end(cluster):
+    upstreams = [{"DestinationName": "db", "LocalBindPort": 9000}]
+    for name, proxy in (("db", {}), ("web", {"Upstreams": upstreams})):
+        service = {
+            "Service": f"{name}-proxy",
+            "Kind": "connect-proxy",
+            "Port": 21000,
+            "Proxy": {"DestinationServiceName": name, **proxy},
+        }
+        body = {"Node": name, "Address": "10.9.0.1", "Service": service}
+        await cluster.call("s0", "PUT", "/v1/catalog/register", body)
+    await cluster.call("s0", "PUT", PATH, {"Node": "db", "Force": True})
+    checks = (await cluster.get("s0", "/v1/lictor/doctor"))["Checks"]
+    (found,) = next(it for it in checks if it["Code"] == "upstream-dead-end")["Findings"]
+    assert "`lictor maint" in found["Fix"]

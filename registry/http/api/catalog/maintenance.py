@@ -70,9 +70,9 @@ def _as_conflict(error: RegistryError) -> RegistryError:
 def start_maintenance(request: Request) -> Propose[MaintenanceEntry]:
     """Take a node, one instance or all instances of a service out of discovery.
 
-    A node needs ``node:write``, and the others ``service:write``. The status is 404 if the target
-    is not in the catalog. Without ``Force``, it is 409 if a service would lose its last healthy
-    instance. A second request for a target replaces the reason, the author and the end.
+    The status is 404 if the target is not in the catalog. Without ``Force``, it is 409 if a service
+    would lose its last healthy instance. A second request for a target replaces the reason, the
+    author and the end.
     """
     body = request.decode(MaintenanceBody)
     target = _target(body.node, body.service_id, body.service_name)
@@ -94,7 +94,7 @@ def start_maintenance(request: Request) -> Propose[MaintenanceEntry]:
 def end_maintenance(request: Request) -> Propose[bool]:
     """End the maintenance of a node, an instance or a service; ``false`` if it had none.
 
-    It needs the permission that starts it. The maintenance mode of an agent stays.
+    The maintenance mode of an agent stays.
     """
     names = map(request.query.get, ("node", "service-id", "service-name"))
     return Propose(EndMaintenance(_target(*names)))
