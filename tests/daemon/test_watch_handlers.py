@@ -14,7 +14,9 @@ from structlog.testing import capture_logs
 from support.mentions import Mentions
 from support.polling import wait_for
 
+import lictor.testing
 from lictor.cli.demo.example_service import ExampleService, serving
+from lictor.client import Client
 from lictor.client.http.settings import ConnectionSettings
 from lictor.daemon.watch_handlers import Watches, watches_of
 from lictor.registry.config import InvalidConfig, Listen
@@ -226,3 +228,28 @@ def test_a_reload_repeats_no_event(events):
         "after the edit": [second],
         "added": [first, second],
     }
+
+
+def test_a_waiting_watch_takes_a_replaced_token_at_once():
+    with (
+        lictor.testing.cluster(1, acls=True) as cluster,
+        Client(cluster.servers[0].address, token=cluster.token) as client,
+    ):
+        client.kv.put("app/a", "1")
+        host, port = cluster.servers[0].address.removeprefix("http://").split(":")
+        seen, running = [], Watches()
+
+        def watch_with(token):
+            fields = {"type": "keyprefix", "prefix": "app/", "token": token, **RUN}
+            (watch,) = watches(fields, http=[Listen(host, int(port))])
+            return [replace(watch, handle=lambda _, body: seen.append(json.loads(body) or []))]
+
+        weak = client.http.put("/v1/acl/token", body={}).decode(dict)["SecretID"]
+        running.start(watch_with(weak))
+        try:
+            wait_for("the first call", lambda: seen)
+            running.replace_tokens(watch_with(cluster.token))
+            wait_for("the second call", lambda: len(seen) == 2)
+        finally:
+            running.end()
+    assert [len(entries) for entries in seen] == [0, 1]

@@ -131,12 +131,12 @@ class Watches:
             threading.Thread(target=_follow, args=(*each, ended), name="watch", daemon=True).start()
 
     def replace_tokens(self, watches: Sequence[Watch]) -> None:
-        """Use the tokens of ``watches``, which are the running ones otherwise. No handler runs."""
+        """Use the tokens of ``watches``, which are otherwise the running ones."""
         for watch, credentials in zip(watches, self._credentials, strict=True):
             credentials.own_token = watch.agent.token
 
     def end(self) -> None:
-        """Stop calling handlers. A thread exits when its pending query returns."""
+        """Stop calling handlers. The threads exit within a second, or after a running handler."""
         self._ended.set()
 
 

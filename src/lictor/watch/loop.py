@@ -12,6 +12,7 @@ from lictor.client.core.response import Response
 from lictor.client.core.watch import BlockingQuery
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.connections import Cancelled
 from lictor.client.threads import ThreadGroup
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.watchdog import now
@@ -42,7 +43,8 @@ class Watcher:
         ended: threading.Event | None = None,
         delivered: DeliveredEvents | None = None,
     ) -> None:
-        self._group = ThreadGroup(agent)
+        self._pending: tuple[ThreadGroup, str] | None = None
+        """What runs the latest query, and its token."""
         self._agent = agent
         self._view = view
         self._on_error = on_error
@@ -57,10 +59,32 @@ class Watcher:
         Yields the index (``0`` for a hash-based view) and the value, which the caller must deliver.
         Failures are reported and retried.
         """
+        is_closed = threading.Event()
+        threading.Thread(
+            target=self._interrupt, args=[is_closed], name="watch", daemon=True
+        ).start()
+        try:
+            yield from self._poll()
+        finally:
+            is_closed.set()
+
+    def _interrupt(self, is_closed: threading.Event) -> None:
+        """Cancel a pending query whose token is replaced, or whose watch has ended."""
+        while not is_closed.wait(POLL_INTERVAL):
+            if (pending := self._pending) is not None:
+                group, token = pending
+                if self._ended.is_set() or self._agent.credentials.token() != token:
+                    group.cancel()
+
+    def _poll(self) -> Iterator[tuple[str, Any]]:
         failures = 0
         while not self._ended.is_set():
             try:
-                is_new = self._group.run(self._query.poll())
+                group = ThreadGroup(self._agent)
+                self._pending = group, self._agent.credentials.token()
+                is_new = group.run(self._query.poll())
+            except Cancelled:
+                continue
             except AgentError as error:
                 failures += 1
                 delay = min(RETRY * failures**2, MAX_RETRY)
