@@ -52,7 +52,7 @@ def _find_node(agent: HTTPClient, id_: str) -> str:
     if not nodes:
         raise AgentError(
             "neither this agent nor the catalog shows an instance with this ID; -id takes an "
-            "instance's ID, not the name of its service"
+            "instance's ID, and a token without node:read also needs -node"
         )
     if len(nodes) > 1:
         names = ", ".join(sorted(nodes))

@@ -73,6 +73,8 @@ def validate_change(change: ServiceChange) -> None:
     """Raise ``InvalidRequest`` for a change that no instance could take."""
     if not (change.has_tags or change.set_meta or change.remove_meta):
         raise InvalidRequest("the change is empty; set AddTags, RemoveTags, SetMeta or RemoveMeta")
+    if "" in change.add_tags:
+        raise InvalidRequest("a tag to add is empty")
     if tags := set(change.add_tags).intersection(change.remove_tags):
         raise InvalidRequest(f'the tag "{min(tags)}" is both added and removed')
     if keys := change.set_meta.keys() & change.remove_meta:

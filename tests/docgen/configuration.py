@@ -73,7 +73,8 @@ acl { tokens { agent_file = "/run/secrets/agent-token" } }
 
 The file has one line, in UTF-8 or UTF-16. White space around the secret does not count. A start or
 a reload fails if the file is missing, empty, unreadable, over 1 MiB or not a regular file, or if
-any source also sets the secret itself. A running agent keeps the last secret that it has read.
+a configuration file or a flag also sets the secret itself. A running agent keeps the last secret
+that it has read.
 
 Keep these files out of the top level of a `-config-dir`. There the agent opens every file, and
 warns about each that is not configuration.

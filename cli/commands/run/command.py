@@ -56,7 +56,7 @@ NO_COMMAND: Final = (
 )
 MAX_PORT: Final = 65535
 MIN_CHECK_INTERVAL: Final = 0.1
-CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[!-~]*")
+CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[^\x00-\x1f\x7f\ud800-\udfff]*")
 ENVOY_FLAGS: Final = ("envoy_binary", "grpc_addr", "grpc_ca_file", "grpc_ca_path")
 SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     **dict.fromkeys(ENVOY_FLAGS, ("envoy",)),

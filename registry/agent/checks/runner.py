@@ -37,6 +37,9 @@ log = structlog.get_logger("agent")
 MIN_INTERVAL: Final = 1.0
 """Seconds; a shorter interval is raised to it."""
 
+FIRST_RETRY: Final = 0.5
+"""Seconds after which a new check that has failed runs again."""
+
 MAX_CONCURRENT: Final = 512
 """Limit on concurrent network probes; the others queue."""
 
@@ -174,12 +177,26 @@ class _Check:
     """The run in progress."""
     status: str = ""
     """The last result; empty before the first."""
+    is_starting: bool = True
+    first_failure_at: float = inf
     lag: float = 0.0
     """The longest lag of the event loop during its probe."""
 
     @property
     def interval(self) -> float:
         return max(self.rules.interval / NANOSECONDS, MIN_INTERVAL)
+
+    def early_retry(self, result: CheckResult, now: float) -> float:
+        """When to probe a program that may still be starting; infinite once it has answered well.
+
+        Each pause is as long as all before it. A command may be costly, and keeps its interval.
+        """
+        if result.status != CRITICAL or self.rules.command or self.kind in COMMANDS:
+            self.is_starting = False
+        if not self.is_starting:
+            return inf
+        self.first_failure_at = min(self.first_failure_at, now)
+        return now + max(now - self.first_failure_at, FIRST_RETRY)
 
 
 class Runner:
@@ -223,6 +240,7 @@ class Runner:
         check = self._checks.get(check_id)
         if check is not None and check.rules == rules and not (check.task and check.task.done()):
             if check.status == CRITICAL and check_id in self._schedule:
+                check.is_starting, check.first_failure_at = True, inf
                 self._expedite(check, check.due)
             return
         self.stop(check_id)
@@ -325,11 +343,12 @@ class Runner:
             check.status = result.status
         finally:
             self._running.discard(check)
-        overdue = self._runtime.clock.now() - check.due
+        now = self._runtime.clock.now()
+        overdue = now - check.due
         if overdue >= 0:
             check.due += check.interval * (floor(overdue / check.interval) + 1)
         check.task = None
-        self._schedule.put(check.id, check.due)
+        self._schedule.put(check.id, min(check.due, check.early_retry(result, now)))
         self._report(check.id, result)
 
     async def _probe_in_time(self, check: _Check, rules: CheckRules, attempt: int) -> CheckResult:

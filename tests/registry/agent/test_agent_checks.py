@@ -133,9 +133,21 @@ async def test_a_healthy_service_passes_at_once_also_when_it_registers_again_aft
         for status, verdict in ((503, "critical"), (200, "passing")):
             w.http.answers["http://web/"] = answer(status)
             await w.agent.register_check(definition)
-            await w.clock.advance(0.5)
+            await w.clock.advance(0.4)
             assert w.agent.checks()["c"].status == w.registry.checks()["c"].status == verdict
         assert len(w.http.requests) == 2
+
+
+async def test_a_new_check_is_retried_early_only_until_its_program_answers():
+    async with AgentHarness() as w:
+        await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10**6 * SECOND))
+        await w.clock.advance(30)
+        w.http.answers["http://web/"] = answer()
+        await w.clock.advance(30)
+        assert w.agent.checks()["c"].status == "passing"
+        probes = len(w.http.requests)
+        await w.clock.advance(200)
+        assert len(w.http.requests) == probes < 10
 
 
 async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
@@ -147,7 +159,7 @@ async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
         w.http.answers["http://web/"] = broken
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(25)
-        assert len(w.http.requests) == 3
+        assert len(w.http.requests) > 1
         assert w.agent.checks()["c"].output == "internal error: 'oops'"
 
 

@@ -225,6 +225,7 @@ async def test_a_change_has_the_limits_of_a_registration(cluster, path):
         ({"Tags": ["a"]}, 400),
         ({"AddTags": "a"}, 400),
         ({"AddTags": ["x"], "RemoveTags": ["x"]}, 400),
+        ({"AddTags": [""]}, 400),
         ({"SetMeta": {"x": ""}, "RemoveMeta": ["x"]}, 400),
         ({"SetMeta": {"no spaces": ""}}, 400),
         ({"SetMeta": {"consul-x": ""}}, 400),

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import msgspec
 import pytest
+from support.polling import eventually
 
 from lictor.raft.simulation.world import World
 from lictor.registry.agent.checks.runner import Probers, Runner
@@ -124,7 +125,7 @@ def test_a_timeout_is_tried_again_only_if_the_agent_was_late(stalls, answers, ti
             lambda _, result: verdicts.append(result.status),
         )
         start(runner, "web", interval=10**6, timeout=1)
-        await asyncio.sleep(10)
+        await eventually(lambda: verdicts)
         await runner.close()
 
     with World(seed=1) as world:
