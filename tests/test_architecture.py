@@ -272,6 +272,17 @@ def test_nothing_is_unpickled_evaluated_or_given_to_a_shell():
     ] == []
 
 
+def test_no_pipe_is_given_to_the_event_loop():
+    """uvloop closes its descriptor twice, and the second time it may be another thread's."""
+    assert [
+        f"{name_of(path)}:{node.lineno}"
+        for path in MODULES
+        for node in nodes_of(path)
+        if isinstance(node, ast.Call)
+        and getattr(node.func, "attr", "") in {"connect_read_pipe", "connect_write_pipe"}
+    ] == []
+
+
 MAKES_A_TLS_CONTEXT = {
     "ssl.SSLContext": None,
     "ssl.create_default_context": None,

@@ -6,7 +6,8 @@ import asyncio
 import os
 import signal
 import subprocess
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import BinaryIO, Final, override
 
 from lictor.runtime.imports import preload
@@ -19,6 +20,7 @@ from .result import ProbeFailed, Tail
 from .runner import Probers
 from .script import CommandResult
 
+READ_BYTES: Final = 64 * 1024
 REAP_TIMEOUT: Final = 5.0
 """Seconds to wait for a killed command to exit, before it is abandoned."""
 
@@ -48,7 +50,7 @@ class _LazyContainers:
         return await RealContainers(self._host).run(container, command, timeout=timeout, keep=keep)
 
 
-class _Command(asyncio.SubprocessProtocol, asyncio.Protocol):
+class _Command(asyncio.SubprocessProtocol):
     """Collects the exit of a running command, and the output from its pipe."""
 
     def __init__(self, keep: int) -> None:
@@ -59,13 +61,32 @@ class _Command(asyncio.SubprocessProtocol, asyncio.Protocol):
         """Set when the command itself has ended, and is reaped."""
         self._open = 2
 
-    @override
-    def data_received(self, data: bytes) -> None:
-        self.tail.add(data)
+    @contextmanager
+    def pipe(self) -> Iterator[BinaryIO]:
+        """The end of a pipe for the command to write to; what arrives is collected meanwhile.
 
-    @override
-    def eof_received(self) -> None:
-        self._count_down()
+        For ``subprocess.PIPE``, uvloop makes a socket, which cannot be opened as ``/dev/stdout``.
+        Its ``connect_read_pipe`` closes a descriptor twice, and so can close another thread's.
+        """
+        loop = asyncio.get_running_loop()
+        reading, writing = os.pipe()
+        with os.fdopen(reading, "rb"), os.fdopen(writing, "wb") as output:
+            os.set_blocking(reading, False)
+            loop.add_reader(reading, self._read, reading)
+            try:
+                yield output
+            finally:
+                loop.remove_reader(reading)
+
+    def _read(self, reading: int) -> None:
+        try:
+            data = os.read(reading, READ_BYTES)
+        except BlockingIOError:
+            return
+        self.tail.add(data)
+        if not data:
+            asyncio.get_running_loop().remove_reader(reading)
+            self._count_down()
 
     @override
     def process_exited(self) -> None:
@@ -86,14 +107,10 @@ class RealScripts:
 
     async def run(self, command: tuple[str, ...], *, timeout: float, keep: int) -> CommandResult:
         """See :class:`~.script.ScriptProber`."""
-        running, loop = _Command(keep), asyncio.get_running_loop()
+        running = _Command(keep)
         try:
-            # For subprocess.PIPE, uvloop makes a socket, which cannot be opened as /dev/stdout.
-            reading, writing = os.pipe()
-            with os.fdopen(writing, "wb") as output:
-                pipe, _ = await loop.connect_read_pipe(lambda: running, os.fdopen(reading, "rb"))
-                with closing(pipe), Supervision(grace=0.0) as supervision:
-                    return await self._run(command, running, output, supervision, timeout=timeout)
+            with running.pipe() as output, Supervision(grace=0.0) as supervision:
+                return await self._run(command, running, output, supervision, timeout=timeout)
         except (OSError, ValueError) as error:
             raise ProbeFailed(_not_started(command[0], error)) from error
 
