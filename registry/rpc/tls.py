@@ -26,6 +26,7 @@ from lictor.registry.config.tls_files import TLSFiles, dns_names, tls_paths
 from lictor.registry.errors import InvalidConfig
 from lictor.runtime.credentials import FollowedFiles
 from lictor.runtime.interfaces import Disk
+from lictor.runtime.probe.client import PROTOCOLS
 from lictor.runtime.tls import ObservedContext, Outgoing, SecureStream
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, load_identity, new_context
 
@@ -283,7 +284,7 @@ class Security:
         checks: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext] = {
             (verify, protocols): self._checker(config, verify=verify, protocols=protocols)
             for verify in ((True, False) if self._for_checks else ())
-            for protocols in ((), HTTP1, ("h2",))
+            for protocols in ((), ("h2",), PROTOCOLS)
         }
         auto = self._server(rpc) if rpc.verify_incoming and self._mesh_roots is not None else None
         if auto is not None:
