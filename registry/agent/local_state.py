@@ -183,9 +183,13 @@ class LocalState:
         self.services[service.record.id] = service
         size_bytes = size_of_service(service.record, service.token)
         self.quota.put(("service", service.record.id), service.token, size_bytes)
+        return [ServiceRegistered(service.record.id), *self._follow(service.record.id, now)]
+
+    def change_service(self, service: LocalService, *, now: float) -> list[Event]:
+        """Replace an instance, and give its checks its new tags."""
         for check in self.checks_of(service.record.id):
             self._copy_tags(check, service.record.tags)
-        return [ServiceRegistered(service.record.id), *self._follow(service.record.id, now)]
+        return self.add_service(service, now=now)
 
     def _copy_tags(self, check: LocalCheck, tags: tuple[str, ...] | None) -> None:
         if check.record.service_tags != tags:

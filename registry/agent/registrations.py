@@ -242,7 +242,7 @@ class Registrations:
         self._local.quota.require_room(sizes, service.token)
         for result in results:
             self._effects.authorized(result.record.id, caller)
-            self._apply(self._local.add_service(result, now=self._clock.now()))
+            self._apply(self._local.change_service(result, now=self._clock.now()))
 
     def _changed(self, service: LocalService, change: ServiceChange) -> LocalService:
         checks = len(self._local.checks_of(service.record.id))

@@ -336,8 +336,8 @@ def _plain(value: Any) -> Any:
     """``value`` without what differs by nature: hashes, indexes, and the order of checks."""
     if isinstance(value, Members):
         made_up = {"ContentHash", "CreateIndex", "ModifyIndex"}
-        if ("Type", "tcp") in value:
-            made_up.add("Output")  # when it first ran is up to chance
+        if ("Type", "tcp") in value or ("Type", "http") in value:
+            made_up.add("Output")  # Consul's first run is up to chance
         return [(name, "*" if name in made_up else _plain(part)) for name, part in value]
     if isinstance(value, list):
         return sorted((_plain(part) for part in value), key=repr)

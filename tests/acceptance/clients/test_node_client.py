@@ -52,6 +52,11 @@ def client() -> Path:
     return INSTALLED
 
 
+def before_first_run(record: dict) -> dict:
+    """A TCP check without its output: Lictor runs it at once, and Consul at a random time."""
+    return record | {"Output": ""} if record.get("Type") == "tcp" else record
+
+
 def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
     output = subprocess.run(
         ["node", "story.js", str(agent.ports.http)],
@@ -61,7 +66,8 @@ def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
         timeout=60,
         check=True,
     )
-    steps = [without_wording(as_in_1_8(json.loads(line))) for line in output.stdout.splitlines()]
+    lines = (json.loads(line, object_hook=before_first_run) for line in output.stdout.splitlines())
+    steps = [without_wording(as_in_1_8(line)) for line in lines]
     for _, came in steps:
         if isinstance(came, dict) and "error" in came:
             came["error"] = gist(came["error"])

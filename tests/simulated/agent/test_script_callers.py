@@ -1,8 +1,13 @@
 """With ``enable_script_checks``, a host that merely reaches the API runs no command."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
+
+from lictor.registry.agent.checks.result import CheckResult
+from lictor.registry.agent.checks.runner import RUN
 
 SCRIPT = {"Args": ["true"], "Interval": "1h"}
 SIDECAR = {"SidecarService": {"Checks": [SCRIPT]}}
@@ -32,8 +37,10 @@ ALLOWING = MANAGED | {"acl.default_policy": "allow"}
 )
 @simulated()
 async def test_a_script_check_from_another_host_needs_a_token_or_a_listed_address(
-    cluster, settings, token, status
+    cluster, settings, token, status, monkeypatch
 ):
+    for kind in ("script", "docker"):  # a simulation starts no process
+        monkeypatch.setitem(RUN, kind, AsyncMock(return_value=CheckResult("passing", "")))
     await cluster.form(1, enable_script_checks=True, **settings)
     for kind, body in REGISTRATIONS:
         path = f"/v1/agent/{kind}/register"
