@@ -32,6 +32,7 @@ class LabelsStory(Story):
         """From the first start to the last look."""
         self.scale(3)
         self.follows("up --scale web=3", 3, seconds=RESTART_SECONDS)
+        self.take_out()
         self.change()
         try:
             self.fail_and_stop()
@@ -42,6 +43,22 @@ class LabelsStory(Story):
             self.restart_engine(engine.own)
         else:
             self.steps.note("the engine is not ours, so it is not restarted: use --own")
+
+    def take_out(self) -> None:
+        """A maintenance outlasts the container's restart."""
+        (entry, *_) = json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/web"))
+        service = entry["Service"]
+        container = service["Meta"]["external-docker-id"]
+        target = f"-node={entry['Node']['Node']}", f"-service={service['ID']}"
+        with self.steps("a container in maintenance stays out of DNS through its restart"):
+            self.stack.lictor("agent", "maint", "-enable", *target)
+            self.until("two addresses", lambda: len(addresses()) == 2, interval=0.05)
+            docker("restart", "--time=1", container)
+            self.until("three instances", lambda: len(catalog()) == 3, interval=0.05)
+            time.sleep(CHANGE_SECONDS)
+            expect(len(addresses()) == 2, f"it is still out: {catalog()}")
+            self.stack.lictor("agent", "maint", "-disable", *target)
+        self.follows("the maintenance has ended", 3, seconds=RESTART_SECONDS)
 
     def change(self) -> None:
         """Compose and Docker's own commands."""

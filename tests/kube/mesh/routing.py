@@ -1,6 +1,10 @@
-"""Which pod answers: a canary, a rollout, and a port where nothing listens."""
+"""Which pod answers: a canary, a rollout, a maintenance, and a port where nothing listens."""
 
 from __future__ import annotations
+
+import json
+from functools import partial
+from itertools import product
 
 from containers.comparison import Call
 from containers.story import expect
@@ -57,6 +61,28 @@ def rollout(story: Story) -> None:
         pods.wait(until_gone=True)
     expect_no_failure(story, results + by_envoy)
     pods.remove(service, updated)
+
+
+def maintenance(story: Story) -> None:
+    pods = shop.of(story)
+    everyone = {pod.name for pod in pods.pods("api")}
+    entry, *_ = json.loads(story.lictor("watch", "-type=service", "-service=api--shop"))
+    (name,) = (pod.name for pod in pods.pods("api") if pod.address == entry["Service"]["Address"])
+    target = f"-node={entry['Node']['Node']}", f"-service={entry['Service']['ID']}"
+
+    def answerers(caller: str, call: Call) -> set[str]:
+        return {it["host"] if isinstance(it, dict) else it for it in pods.ask(caller, [call] * 40)}
+
+    for flag, expected in (("-enable", everyone - {name}), ("-disable", everyone)):
+        with story.steps(f"a Service follows lictor maint {flag} of one pod"):
+            story.lictor("maint", flag, *target)
+            for caller, call in product(shop.CALLERS, shop.TO_API):
+                story.until(
+                    f"{expected}, for {caller} at {call.port}",
+                    partial(answerers, caller, call),
+                    expected.__eq__,
+                    seconds=15,
+                )
 
 
 def misdial(story: Story) -> None:

@@ -24,6 +24,20 @@ http {
 }
 """
 
+ODD_SERVER = r"""
+import socket
+server = socket.create_server(("", 8000))
+for _ in range(10_000):
+    with server.accept()[0] as connection:
+        head = connection.recv(9999)
+        if b"/is%20it%20up " in head and head.count(b"X-A:") == 2:
+            connection.sendall(b"HTTP/1.1 200 OK\n\n" + b"x" * 20_000)
+            try:
+                connection.recv(1)
+            except OSError:
+                pass
+"""
+
 
 def of(story: Story) -> Namespace:
     return Namespace(story, "shop")
@@ -33,6 +47,19 @@ def deploy(story: Story) -> None:
     with story.steps("an application starts in a restricted namespace with the label"):
         of(story).create(RESTRICTED | MESHED)
         of(story).start(*application())
+
+
+def odd_probes(story: Story) -> None:
+    headers = [{"name": "X-A", "value": value} for value in "12"]
+    probe = {"httpGet": {"port": 8000, "path": "/is it up", "httpHeaders": headers}}
+    program = container(
+        *("app", "python3", "-c", ODD_SERVER),
+        ports=[{"containerPort": 8000}],
+        readinessProbe=probe | {"periodSeconds": 1, "timeoutSeconds": 3},
+    )
+    with story.steps("a pod whose probe gets bare line feeds and an endless body becomes ready"):
+        of(story).start(odd := manifests.pod("odd", program))
+    of(story).remove(odd)
 
 
 def application() -> list[Manifest]:
