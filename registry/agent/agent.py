@@ -139,6 +139,7 @@ class Agent:
             fallback=partial(registered_target, self.local)
             if identity.serves_other_networks
             else None,
+            is_critical=lambda check_id: self.local.checks[check_id].record.status == CRITICAL,
         )
         self.sync = AntiEntropy(
             identity.node,

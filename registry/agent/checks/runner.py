@@ -28,7 +28,7 @@ from .dial import SYSTEM_TLS, CheckTLS, timeout_of
 from .docker import ContainerProber
 from .remote_alias import follow_remote
 from .result import CheckResult
-from .schedule import Schedule
+from .schedule import Schedule, early_retry
 from .script import ScriptProber
 from .tcp import probe_tcp, probe_udp
 
@@ -36,9 +36,6 @@ log = structlog.get_logger("agent")
 
 MIN_INTERVAL: Final = 1.0
 """Seconds; a shorter interval is raised to it."""
-
-FIRST_RETRY: Final = 0.5
-"""Seconds after which a new check that has failed runs again."""
 
 MAX_CONCURRENT: Final = 512
 """Limit on concurrent network probes; the others queue."""
@@ -175,28 +172,15 @@ class _Check:
     """The instant of its next regular run."""
     task: asyncio.Task[None] | None = None
     """The run in progress."""
-    status: str = ""
-    """The last result; empty before the first."""
-    is_starting: bool = True
-    first_failure_at: float = inf
+    has_result: bool = False
+    registered_at: float | None = None
+    """The instant of its last registration, while it has been critical ever since."""
     lag: float = 0.0
     """The longest lag of the event loop during its probe."""
 
     @property
     def interval(self) -> float:
         return max(self.rules.interval / NANOSECONDS, MIN_INTERVAL)
-
-    def early_retry(self, result: CheckResult, now: float) -> float:
-        """When to probe a program that may still be starting; infinite once it has answered well.
-
-        Each pause is as long as all before it. A command may be costly, and keeps its interval.
-        """
-        if result.status != CRITICAL or self.rules.command or self.kind in COMMANDS:
-            self.is_starting = False
-        if not self.is_starting:
-            return inf
-        self.first_failure_at = min(self.first_failure_at, now)
-        return now + max(now - self.first_failure_at, FIRST_RETRY)
 
 
 class Runner:
@@ -212,11 +196,14 @@ class Runner:
         output_max_size: int = 4096,
         routed: Callable[[str, CheckRules], CheckRules] = lambda _, rules: rules,
         fallback: Callable[[str], str] | None = None,
+        is_critical: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """``routed`` returns the rules for a check's next probe, which may go through a proxy.
 
         ``fallback`` returns the address to try after a TCP check has failed, if it has one.
+        ``is_critical`` returns a check's status, which its thresholds keep from following a result.
         """
+        self._is_critical = is_critical
         self._routed = routed
         self._fallback = fallback or (lambda _: "")
         self._runtime = runtime
@@ -236,17 +223,17 @@ class Runner:
         self._tasks = TaskSet()
 
     def start(self, check_id: str, kind: str, rules: CheckRules) -> None:
-        """Start a check. With the same rules it goes on, and runs at once only if it fails."""
-        check = self._checks.get(check_id)
+        """Start a check. With the same rules it goes on, and runs at once if it is critical."""
+        check, now = self._checks.get(check_id), self._runtime.clock.now()
         if check is not None and check.rules == rules and not (check.task and check.task.done()):
-            if check.status == CRITICAL and check_id in self._schedule:
-                check.is_starting, check.first_failure_at = True, inf
+            if check_id in self._schedule and self._is_critical(check_id):
+                check.registered_at = now
                 self._expedite(check, check.due)
             return
         self.stop(check_id)
-        check = _Check(check_id, kind, rules)
+        check = _Check(check_id, kind, rules, registered_at=now)
         if kind in RUN:
-            check.due = self._runtime.clock.now() + self._runtime.rng.uniform(0, check.interval)
+            check.due = now + self._runtime.rng.uniform(0, check.interval)
             self._expedite(check, check.due)
         elif kind == "alias" and rules.alias_node:
             report = partial(self._report, check_id)
@@ -260,12 +247,13 @@ class Runner:
         """Have these checks go before other new ones, and wait for their first results."""
         clock = self._runtime.clock
         until = clock.now() + timeout
-        checks = [self._checks[each] for each in check_ids if each in self._checks]
+        started = (self._checks.get(check_id) for check_id in check_ids)
+        checks = [check for check in started if check and check.kind in RUN]
         for check in checks:
-            if not check.status and check.id in self._schedule:
+            if not check.has_result and check.id in self._schedule:
                 self._expedite(check, clock.now())
         for check in checks:
-            while check.kind in RUN and not check.status and self._checks.get(check.id) is check:
+            while not check.has_result and self._checks.get(check.id) is check:
                 self._has_first_result.clear()
                 if not await clock.wait(self._has_first_result, until=until):
                     return
@@ -338,18 +326,26 @@ class Runner:
         try:
             async with self._command_slot() if check.kind in COMMANDS else self._network_slots:
                 result = await self._probe_in_time(check, self._routed(check.id, check.rules), 1)
-            if not check.status:
-                self._has_first_result.set()
-            check.status = result.status
         finally:
             self._running.discard(check)
+        check.task = None
+        if not check.has_result:
+            check.has_result = True
+            self._has_first_result.set()
+        self._report(check.id, result)
+        if self._checks.get(check.id) is check:
+            self._reschedule(check)
+
+    def _reschedule(self, check: _Check) -> None:
         now = self._runtime.clock.now()
         overdue = now - check.due
         if overdue >= 0:
             check.due += check.interval * (floor(overdue / check.interval) + 1)
-        check.task = None
-        self._schedule.put(check.id, min(check.due, check.early_retry(result, now)))
-        self._report(check.id, result)
+        # a command may be costly, and early failures would use up a passing check's tolerance
+        if check.rules.command or check.kind in COMMANDS or not self._is_critical(check.id):
+            check.registered_at = None
+        retry_at = inf if check.registered_at is None else early_retry(check.registered_at, now)
+        self._schedule.put(check.id, min(check.due, retry_at))
 
     async def _probe_in_time(self, check: _Check, rules: CheckRules, attempt: int) -> CheckResult:
         """Probe, and again if the check would turn critical because the agent was late."""
@@ -357,7 +353,7 @@ class Runner:
         began, check.lag = clock.now(), 0.0
         run = Run(self._runtime, self._probers, rules, self.limit(rules))
         result = await self._probe(check.id, check.kind, run)
-        if result.status != CRITICAL or check.status == CRITICAL or attempt == MAX_ATTEMPTS:
+        if result.status != CRITICAL or self._is_critical(check.id) or attempt == MAX_ATTEMPTS:
             return result
         timeout = script.timeout_of(rules) if rules.command else timeout_of(rules)
         has_timed_out = clock.now() - began >= timeout - BATCH_PAUSE  # timers are that coarse

@@ -17,6 +17,14 @@ NEW_BURST: Final = 40
 NEW_PER_SECOND: Final = 200
 """Up to ``NEW_BURST`` new checks run at once, and further ones at this rate."""
 
+FIRST_RETRY: Final = 0.5
+"""Seconds."""
+
+
+def early_retry(started_at: float, now: float) -> float:
+    """When to probe again a program that may still be starting: at twice its age."""
+    return now + max(now - started_at, FIRST_RETRY)
+
 
 class Schedule:
     """The checks that wait for their next run, by ID.

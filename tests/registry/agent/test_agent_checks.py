@@ -150,6 +150,21 @@ async def test_a_new_check_is_retried_early_only_until_its_program_answers():
         assert len(w.http.requests) == probes < 10
 
 
+async def test_a_check_that_tolerates_a_failure_gets_no_early_probe_from_a_registration():
+    async with AgentHarness() as w:
+        definition = check(
+            Name="c", HTTP="http://web/", Interval=60 * SECOND, FailuresBeforeCritical=3
+        )
+        w.http.answers["http://web/"] = answer()
+        await w.agent.register_check(definition)
+        await w.clock.advance(1)
+        w.http.answers["http://web/"] = answer(503)
+        await w.clock.advance(59)  # the first failure
+        await w.agent.register_check(definition)
+        await w.clock.advance(5)
+        assert (w.agent.checks()["c"].status, len(w.http.requests)) == ("passing", 2)
+
+
 async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
     async with AgentHarness() as w:
 
@@ -159,7 +174,7 @@ async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
         w.http.answers["http://web/"] = broken
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(25)
-        assert len(w.http.requests) > 1
+        assert len(w.http.requests) == 9  # at once, six early retries, and two regular runs
         assert w.agent.checks()["c"].output == "internal error: 'oops'"
 
 

@@ -19,6 +19,7 @@ from lictor.client.errors import AgentError
 from lictor.registry.agent.checks.probers import real_probers
 from lictor.registry.agent.checks.result import CheckResult, ProbeFailed, readable
 from lictor.registry.agent.checks.runner import MIN_INTERVAL, RUN, Run
+from lictor.registry.agent.checks.schedule import early_retry
 from lictor.registry.agent.checks.script import CommandResult
 from lictor.registry.agent.validation import check_problem, check_type
 from lictor.registry.compat import json_decode
@@ -37,7 +38,6 @@ KEPT_FIELDS: Final = frozenset(
 )
 """What a TTL check takes over from the check that it replaces."""
 MAX_OUTPUT: Final = 4096
-FIRST_PAUSE: Final = 0.25
 
 log = structlog.get_logger("run")
 
@@ -61,7 +61,7 @@ class OwnCheck:
     async def run(self, agent: AgentLink, runtime: Runtime, owned: set[int]) -> None:
         """Probe and report until cancelled. ``owned`` gets the pids of scripts.
 
-        The program is still starting, so until the first success each pause is half of its age.
+        The program is still starting, so the check is retried early until its first success.
         """
         clock, rules = runtime.clock, self._rules
         probers = replace(real_probers(clock), scripts=_Scripts(clock, self._variables, owned))
@@ -73,7 +73,7 @@ class OwnCheck:
             result = await probe(inputs)
             has_passed = has_passed or result.status != CRITICAL
             if not has_passed:
-                due = min(due, clock.now() + max((clock.now() - started_at) / 2, FIRST_PAUSE))
+                due = min(due, early_retry(started_at, clock.now()))
             if status := self._status(result):
                 await self._report(agent, status, result.output)
             await clock.sleep(max(due - clock.now(), 0))

@@ -67,7 +67,7 @@ def test_checks_are_staggered_over_their_interval_and_keep_their_phase():
     by_second = Counter(int(first) for first, _ in rounds)
     assert sorted(by_second) == list(range(10, 20))
     assert max(by_second.values()) < 60
-    assert {round(second - first) for first, second in rounds} == {10}
+    assert {round(second - first, 3) for first, second in rounds} == {10.0}
 
 
 def test_a_thousand_new_checks_spread_out_and_do_not_hold_back_a_later_one():
