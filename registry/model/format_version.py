@@ -25,6 +25,8 @@ class Additions(msgspec.Struct, frozen=True):
     """By class, the fields that agents fill in unasked or that mean nothing. They are left out."""
     values: Mapping[str, tuple[tuple[str, str], ...]] = {}
     """By class, the new values of older fields, each after its field's name. They are refused."""
+    keys: Mapping[str, tuple[tuple[str, str], ...]] = {}
+    """The same for the new keys of free-form settings, in lower case and without underscores."""
 
 
 ADDITIONS: Final[dict[int, Additions]] = {
@@ -177,6 +179,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         optional_fields={
             "CompleteRestore": ("requested_by", "keeps_deletions", "has_former_id"),
         },
+        keys={"CAConfiguration": (("config", "tokenfile"),)},
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
@@ -236,7 +239,8 @@ def _lacking(version: int) -> dict[str, list[tuple[int, Additions]]]:
     found: dict[str, list[tuple[int, Additions]]] = {}
     for since, added in ADDITIONS.items():
         if since > version:
-            for name in {*added.types, *added.fields, *added.optional_fields, *added.values}:
+            tables = added.types, added.fields, added.optional_fields, added.values, added.keys
+            for name in {name for table in tables for name in table}:
                 found.setdefault(name, []).append((since, added))
     return found
 
@@ -268,6 +272,10 @@ def _without(value: msgspec.Struct, added: Additions, since: int) -> msgspec.Str
     name = type(value).__name__
     if name in added.types:
         raise NeedsUpgrade(str(value.__struct_config__.tag or name), since)
+    for field_name, new_key in added.keys.get(name, ()):
+        for key, setting in (getattr(value, field_name) or {}).items():
+            if setting and key.replace("_", "").lower() == new_key:
+                raise NeedsUpgrade(key, since)
     left_out = {}
     for field in msgspec.structs.fields(value):
         factory = field.default_factory

@@ -19,6 +19,7 @@ from support.scenarios import run_by
 from lictor.connect.ca import certificates, spiffe
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Refused
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
@@ -416,5 +417,9 @@ async def test_a_servers_token_file_replaces_the_stored_token(mesh):
     ):
         with pytest.raises(Refused, match="TokenFile"):
             await mesh.configure("vault", wrong)
+    stored = mesh.server.machine.state.ca_config.rows
+    assert for_version(stored[""], 13) == stored[""]
     await mesh.configure("vault", IN_FILE)
     assert await mesh.trusted_by(mesh.root)
+    with pytest.raises(NeedsUpgrade):  # a leader of format 13 would have no token
+        for_version(stored[""], 13)
