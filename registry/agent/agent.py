@@ -48,9 +48,10 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .acl.tokens import AgentTokens
+from .checks.kinds import Probers
 from .checks.probers import real_probers
 from .checks.result import CheckResult, cut, readable
-from .checks.runner import Probers, Runner
+from .checks.runner import Runner
 from .configured import Configured
 from .content_hash import fingerprint
 from .effects import Effects

@@ -16,8 +16,8 @@ from lictor.runtime.probe.client import fetch
 from lictor.runtime.supervision import Supervision
 
 from .dial import SYSTEM_TLS, CheckTLS
+from .kinds import Probers
 from .result import ProbeFailed, Tail
-from .runner import Probers
 from .script import CommandResult
 
 READ_BYTES: Final = 64 * 1024

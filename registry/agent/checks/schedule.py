@@ -7,6 +7,9 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+MIN_INTERVAL: Final = 1.0
+"""Seconds; a shorter interval is raised to it."""
+
 BATCH_SIZE: Final = 30
 """Limit on the checks that start together, so that a request never waits for more."""
 

@@ -10,7 +10,8 @@ import asyncio
 from collections.abc import Set
 from typing import Final
 
-from lictor.registry.agent.checks.runner import RUN, Runner
+from lictor.registry.agent.checks.kinds import RUN
+from lictor.registry.agent.checks.runner import Runner
 from lictor.registry.agent.local_state import LocalState
 from lictor.runtime.interfaces import Clock
 

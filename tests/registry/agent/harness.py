@@ -12,7 +12,7 @@ from typing import Any
 from support.catalog import Log
 
 from lictor.registry.agent.agent import Agent
-from lictor.registry.agent.checks.runner import Probers
+from lictor.registry.agent.checks.kinds import Probers
 from lictor.registry.agent.identity import AgentIdentity
 from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.model.commands.base import SERVER

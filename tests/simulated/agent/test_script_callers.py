@@ -6,8 +6,8 @@ import pytest
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
+from lictor.registry.agent.checks.kinds import RUN
 from lictor.registry.agent.checks.result import CheckResult
-from lictor.registry.agent.checks.runner import RUN
 
 SCRIPT = {"Args": ["true"], "Interval": "1h"}
 SIDECAR = {"SidecarService": {"Checks": [SCRIPT]}}

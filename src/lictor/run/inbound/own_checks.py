@@ -16,10 +16,10 @@ import msgspec
 import structlog
 
 from lictor.client.errors import AgentError
+from lictor.registry.agent.checks.kinds import RUN, Run
 from lictor.registry.agent.checks.probers import real_probers
 from lictor.registry.agent.checks.result import CheckResult, ProbeFailed, readable
-from lictor.registry.agent.checks.runner import MIN_INTERVAL, RUN, Run
-from lictor.registry.agent.checks.schedule import early_retry
+from lictor.registry.agent.checks.schedule import MIN_INTERVAL, early_retry
 from lictor.registry.agent.checks.script import CommandResult
 from lictor.registry.agent.validation import check_problem, check_type
 from lictor.registry.compat import json_decode

@@ -12,8 +12,8 @@ from support.tls_contexts import server_context
 
 from lictor.registry.agent.checks.dial import SYSTEM_TLS
 from lictor.registry.agent.checks.http import probe, request_of
+from lictor.registry.agent.checks.kinds import RUN
 from lictor.registry.agent.checks.result import Tail, cut
-from lictor.registry.agent.checks.runner import RUN
 from lictor.registry.agent.checks.tcp import probe_tcp, probe_udp
 from lictor.registry.agent.validation import CHECK_TYPES
 from lictor.registry.compat.error_text import dial_failed, host_port

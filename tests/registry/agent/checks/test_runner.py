@@ -11,7 +11,8 @@ import pytest
 from support.polling import eventually
 
 from lictor.raft.simulation.world import World
-from lictor.registry.agent.checks.runner import Probers, Runner
+from lictor.registry.agent.checks.kinds import Probers
+from lictor.registry.agent.checks.runner import Runner
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.model.definitions import CheckRules
 from lictor.runtime.probe.client import TimedOut
