@@ -240,7 +240,7 @@ def _how_to_end(entry: MaintenanceEntry) -> str:
 
 
 def _side_read(agent: HTTPClient, node: str) -> list[MaintenanceEntry]:
-    """What applies to ``node``, or to any. Consul and older releases keep no such list."""
+    """What applies to ``node``, or to any. Consul and agents before format 14 keep no list."""
     try:
         response = agent.get(PATH, {"node": node or None}, timeout=SIDE_READ_TIMEOUT)
         return response.decode(list[MaintenanceEntry])

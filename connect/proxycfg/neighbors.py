@@ -75,7 +75,7 @@ class Neighbors(Struct, frozen=True):
             raise AgentFailure(f"{NEIGHBORS} is invalid: {error}") from error
 
     def without_backends(self, proxy_ids: Set[str]) -> Neighbors:
-        """These neighbors, with no Service leading to the pods of ``proxy_ids``."""
+        """A copy in which no Service leads to the pods of ``proxy_ids``."""
         if not proxy_ids:
             return self
 

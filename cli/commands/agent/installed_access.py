@@ -37,8 +37,8 @@ class AgentUnit(NamedTuple):
     def reads(self, path: Path) -> bool:
         """Whether ``path`` is among the agent's configuration files and directories."""
         return any(
-            Path(spell(path)).is_relative_to(spell(own))
-            for own in self.config_paths
+            Path(spell(path)).is_relative_to(spell(config_path))
+            for config_path in self.config_paths
             for spell in (os.path.abspath, os.path.realpath)
         )
 

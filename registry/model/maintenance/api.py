@@ -18,7 +18,7 @@ class MaintenanceBody(Record, frozen=True, kw_only=True):
     service_name: str = ""
     """The service whose instances are all taken out. It excludes ``Node``."""
     reason: str = ""
-    """Why, for other operators. Whoever may read the node or the service can read it."""
+    """Why, for other operators. Readers of the node or the service can see it."""
     duration: str = ""
     """How long it lasts, such as ``2h``. Default: until it is ended."""
     ends_at: str = ""

@@ -48,7 +48,7 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def title(self) -> str:
-        """Its name in a message."""
+        """The target's name in a message."""
         if self.service_id:
             return f'the instance "{self.service_id}" on the node "{self.node}"'
         return f'the {self.scope} "{self.node or self.service_name}"'
@@ -111,8 +111,9 @@ def is_maintenance(check: HealthCheck) -> bool:
 
 def is_agents_own(check: HealthCheck) -> bool:
     """Whether ``check`` is the maintenance mode of an agent."""
-    own = SERVICE_MAINTENANCE_PREFIX + check.service_id if check.service_id else NODE_MAINTENANCE
-    return check.check_id == own
+    if check.service_id:
+        return check.check_id == SERVICE_MAINTENANCE_PREFIX + check.service_id
+    return check.check_id == NODE_MAINTENANCE
 
 
 def target_of(check: HealthCheck) -> Target | None:

@@ -88,10 +88,10 @@ def read_vault(config: Mapping[str, Any] | None) -> VaultConfig:
         raise Refused(f"invalid CA configuration: {error}") from error
 
 
-def own_token_file(vault: VaultConfig, own: Mapping[str, Any]) -> str:
-    """The file that replaces the token of ``vault``, by a server's ``own`` settings; or empty."""
+def own_token_file(vault: VaultConfig, server_config: Mapping[str, Any]) -> str:
+    """The file that replaces the token of ``vault``, by the server's ``ca_config``; or empty."""
     try:
-        of_server = read_vault(own)
+        of_server = read_vault(server_config)
     except Refused:  # the server's files are for another provider
         return ""
     return (

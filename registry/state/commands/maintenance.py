@@ -124,11 +124,11 @@ def end(tx: Transaction, write: EndMaintenance) -> bool:
     An instance also loses the records that it has from before a restart, under another ID.
     """
     target = write.target
-    own = tx.state.maintenance.rows.get(target.key)
+    named = tx.state.maintenance.rows.get(target.key)
     row = tx.state.services.rows.get((target.node.lower(), target.service_id))
     targets = [target]
     # with a record of another service under this ID, the caller was authorized for that one only
-    if row and (own is None or own.target.service_name == row.service.name):
+    if row and (named is None or named.target.service_name == row.service.name):
         records = maintenance.records_of_instance(
             tx.state, row.node, row.service.id, row.service.name
         )

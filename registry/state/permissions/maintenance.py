@@ -30,7 +30,7 @@ def start(acl: PermissionCheck, command: StartMaintenance) -> None:
 
 
 def end(acl: PermissionCheck, command: EndMaintenance) -> None:
-    """Require write on the owner of the record, whoever has the instance's ID now."""
+    """Require write on the owner of the record, also if another service has the ID now."""
     target = command.target
     if not (_require_record(acl, target) and target.scope == "instance"):
         _require_target(acl, target)

@@ -44,7 +44,7 @@ def read_secret_file(path: Path) -> str:
 
 
 def read_secret_outside_unit(path: Path) -> str:
-    """The same for a command that checks the files: systemd's credentials get a stand-in."""
+    """Read a secret for a command that checks files. systemd's credentials get a stand-in."""
     return stand_in(path) if path.is_relative_to(SYSTEMD_CREDENTIALS) else read_secret_file(path)
 
 

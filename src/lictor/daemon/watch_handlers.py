@@ -66,7 +66,7 @@ class Watch:
     name: str = ""
     """Its type and target, for the log."""
     definition: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    """Its settings without the token, by which a reload recognizes it."""
+    """The watch's settings without the token, by which a reload recognizes it."""
 
 
 def watches_of(

@@ -19,7 +19,7 @@ from .steps import Ask, Follow, Follower, Request, Sleep, Spawn, Steps, now
 
 REGISTER: Final = "/v1/agent/service/register"
 ORIGIN: Final = "defined-in"
-"""Its parameter that makes the agent refuse a change in place, which a heartbeat could undo."""
+"""The parameter that makes the agent refuse a change in place, which a heartbeat could undo."""
 CONFIRM_INTERVAL: Final = 3.0
 """The most seconds between two heartbeats, and so until a forgotten service is back."""
 TIMEOUT: Final = 10.0
@@ -137,8 +137,8 @@ class KeptRegistration:
 
     With ``holders``, only the last of them deregisters. With ``follow`` it is shared: forked
     children send heartbeats too, and nobody deregisters. With ``retry``, a first attempt that fails
-    for now is repeated in the background. ``origin`` tells whoever tries to change the service in
-    place where to edit it instead.
+    for now is repeated in the background. ``origin`` is the place to edit, which the agent names
+    when it refuses a change in place.
     """
 
     def __init__(
