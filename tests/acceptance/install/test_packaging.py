@@ -17,7 +17,8 @@ def test_the_wheel_is_complete(tmp_path, links):
         for path in folder.rglob("*")
         if path.is_file() and not (path.parent == package and path.name in PACKAGES)
     }
-    expected -= {"lictor/registry/ui/types.d.ts", "lictor/registry/ui/biome.json"}  # for linters
+    for_linters = ("lictor/registry/ui/types/", "lictor/registry/ui/biome.json")
+    expected = {name for name in expected if not name.startswith(for_linters)}
     for name in PACKAGES if links else ():
         (package / name).unlink()
         (package / name).symlink_to(f"../../{name}")

@@ -12,5 +12,5 @@ fi
 
 tools=$PWD/node_modules/.bin
 # index.html is a template, and the icon is not markup of the page.
-(cd ../../../registry/ui && "$tools/biome" check --error-on-warnings "$@" types.d.ts static/*.js static/*/)
+(cd ../../../registry/ui && "$tools/biome" check --error-on-warnings "$@" types/ static/*.js static/*/)
 "$tools/tsc"

@@ -140,14 +140,13 @@ export function form({ fields, action, submit, command, cancel, danger, disposab
     }
   }
 
-  /** @param {SubmitEvent} event */
-  async function onsubmit(event) {
-    event.preventDefault();
+  /** @param {Form["submit"]} step */
+  async function run(step) {
     if (busy) return;
     busy = true;
     send.setAttribute("aria-disabled", "true");
     try {
-      replace(outcome, (await submit()) ?? null);
+      replace(outcome, (await step()) ?? null);
     } catch (error) {
       replace(outcome, writeFailure(error));
     } finally {
@@ -155,6 +154,13 @@ export function form({ fields, action, submit, command, cancel, danger, disposab
       send.removeAttribute("aria-disabled");
       showCommand();
     }
+    if (outcome.hasChildNodes()) outcome.scrollIntoView({ block: "nearest" });
+  }
+
+  /** @param {SubmitEvent} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    run(submit);
   }
 
   showCommand();
@@ -167,8 +173,24 @@ export function form({ fields, action, submit, command, cancel, danger, disposab
     actions,
     equivalent,
   );
+  element.addEventListener("step", (event) => run(/** @type {CustomEvent<Form["submit"]>} */ (event).detail));
   if (!disposable) initial.set(element, contentOf(element));
   return element;
+}
+
+/**
+ * A button in a form's outcome, which runs `step` as the form runs its `submit`. Neither Enter in a
+ * field nor the second half of a double click reaches it.
+ * @param {string} text
+ * @param {Form["submit"]} step
+ */
+export function separateAction(text, step) {
+  /** @param {MouseEvent} event */
+  function onclick({ detail: clicks }) {
+    if (clicks < 2) element.dispatchEvent(new CustomEvent("step", { bubbles: true, detail: step }));
+  }
+  const element = h("button", { type: "button", class: "button danger", onclick }, text);
+  return h("div", { class: "cluster" }, element);
 }
 
 /** @param {string} address */
@@ -196,7 +218,8 @@ export function dialog(signal, title, content) {
  * Ask before a change.
  * @param {AbortSignal} signal
  * @param {string} title
- * @param {{detail: Child, command: string | (() => string), action: string, submit: () => Promise<void>, danger?: boolean}} change
+ * @param {{detail: Child, command: string | (() => string), action: string, submit: Form["submit"], danger?: boolean}} change
+ *   The dialog stays open if `submit` returns something to show.
  */
 export function confirm(signal, title, { detail, command, action, submit, danger = true }) {
   dialog(signal, title, (close) =>
@@ -205,7 +228,7 @@ export function confirm(signal, title, { detail, command, action, submit, danger
       action,
       danger,
       command: typeof command === "string" ? () => command : command,
-      submit: () => submit().then(close),
+      submit: async () => (await submit()) ?? close(),
       cancel: button("Cancel", close),
     }),
   );

@@ -1,0 +1,64 @@
+// What the UI reads of keys, sessions and the history.
+
+interface KVEntry {
+  Key: string;
+  Value: string | null;
+  /** An unsigned 64-bit integer: a number, or raw JSON. */
+  Flags: unknown;
+  Session?: string;
+  ModifyIndex: number;
+}
+
+interface KeySearch {
+  Matches: { Key: string; Excerpt: string }[];
+  Next: string;
+}
+
+interface Session {
+  ID: string;
+  Name: string;
+  Node: string;
+  LockDelay: number;
+  TTL: string;
+  Behavior: string;
+}
+
+interface Revision {
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Action: string;
+  Purged?: boolean;
+  KV?: KVEntry;
+  Entry?: ConfigEntry;
+}
+
+interface RollbackPlan {
+  To: number;
+  Changes: { Key: string; Current: KVEntry | null; Restored: KVEntry | null; Purged?: boolean; Locked?: boolean }[];
+}
+
+interface KeyEvent {
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Key: string;
+  Action: string;
+  PreviousIndex: number;
+}
+
+interface KeyEvents {
+  Changes: KeyEvent[];
+  Next: string;
+  CompleteAfter: number;
+}
+
+interface StatusChange {
+  Time: string;
+  Node: string;
+  CheckID: string;
+  ServiceID: string;
+  Previous: string;
+  Status: string;
+  Output: string;
+}
