@@ -14,7 +14,7 @@ from support.polling import wait_for
 from support.proxy_reports import received, sent
 from support.reverse_proxy import reverse_proxy
 from support.soak import sample
-from support.ui_site import ROOT, TEAM, log_in, look_at, running
+from support.ui_site import ROOT, ROUTES, TEAM, log_in, look_at, running
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
