@@ -60,6 +60,7 @@ function notTheAPI({ status }) {
  * @property {unknown} [body] Bytes, or a value to send as JSON.
  * @property {AbortSignal} [signal]
  * @property {string} [secret] Another token than the user's.
+ * @property {boolean} [reviewed] The user has just seen this write's dry run, so its warnings are not shown again.
  * @property {(response: Response) => Promise<string>} [consume] Reads the body of a successful response.
  */
 
@@ -69,7 +70,7 @@ function notTheAPI({ status }) {
  * @param {string} path
  * @param {Options} [options]
  */
-export async function send(method, path, { query, body, signal, consume, secret = token() } = {}) {
+export async function send(method, path, { query, body, signal, consume, reviewed, secret = token() } = {}) {
   if (!/^[ -~]*$/.test(secret)) throw new APIError(400, "A token consists of printable ASCII characters.");
   let response;
   let text;
@@ -91,7 +92,7 @@ export async function send(method, path, { query, body, signal, consume, secret 
   const code = response.headers.get("X-Lictor-Error") ?? "";
   if (!response.ok) throw new APIError(response.status, text.trim() || response.statusText, code);
   const warnings = response.headers.get("X-Lictor-Warnings");
-  if (warnings) writes.dispatchEvent(new CustomEvent("warnings", { detail: JSON.parse(warnings) }));
+  if (warnings && !reviewed) writes.dispatchEvent(new CustomEvent("warnings", { detail: JSON.parse(warnings) }));
   const isFiltered = response.headers.get("X-Consul-Results-Filtered-By-Acls") === "true";
   return { text, index: response.headers.get("X-Consul-Index") ?? "", isFiltered };
 }
