@@ -15,7 +15,7 @@ from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.runtime.escaping import escape
 
 from .base import Group
-from .history import timeline
+from .history.health import timeline
 
 SHORT_ID = 8
 """Characters of a node's ID that the short listing shows."""

@@ -20,8 +20,8 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
 
-from . import history
 from .base import Group
+from .history.entries import CONFIG_COMMANDS
 
 config = Group(
     "config",
@@ -35,7 +35,7 @@ config = Group(
     """,
 )
 
-for _command in history.CONFIG_COMMANDS:
+for _command in CONFIG_COMMANDS:
     config.add_command(_command)
 
 """The prefix of the server's error for an entry that it cannot decode."""

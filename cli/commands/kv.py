@@ -22,8 +22,8 @@ from lictor.process.json_output import to_json
 from lictor.process.terminal import as_text, echo, echo_data, is_terminal
 from lictor.runtime.escaping import escape
 
-from . import history
 from .base import Group
+from .history.keys import KV_COMMANDS
 
 EXPORT_BATCH: Final = 16
 """Keys that are printed at a time, so that the whole output is never in memory."""
@@ -47,7 +47,7 @@ kv = Group(
 )
 
 
-for _command in history.KV_COMMANDS:
+for _command in KV_COMMANDS:
     kv.add_command(_command)
 
 

@@ -1,0 +1,1 @@
+"""The commands that read the history, and restore from it."""
