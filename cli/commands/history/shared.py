@@ -37,12 +37,14 @@ class Revision(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def limit_flag(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``-limit`` and ``-format``."""
     return flag("-limit", UINT, "The number of rows, newest first.", default=100)(
         format_flag(function)
     )
 
 
 def rollback_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``-to``, ``-dry-run`` and ``-modify-index``."""
     to = flag("-to", TEXT, f"Where to go back to: {MOMENT}.", default="")
     dry_run = flag("-dry-run", BOOL, "Print what would change, and write nothing.")
     index = flag("-modify-index", UINT, "Refuse if it changed after this index.", default=0)
@@ -55,18 +57,21 @@ from_flag: Final = flag(
 
 
 def required(value: str, name: str) -> str:
+    """``value``, which must not be empty."""
     if not value:
         raise Failure(f"Error: {name} is required")
     return value
 
 
 def not_written(count: int, index: str) -> str:
+    """The last line of a rollback that writes nothing."""
     if not count:
         return "Nothing to roll back."
     return f"Dry run. To apply exactly this, replace -dry-run by -modify-index={index}."
 
 
 def read_revisions(agent: HTTPClient, path: str, limit: int) -> Response:
+    """The newest revisions of the object at ``path``."""
     with error_prefix("Error reading the history"):
         return agent.get(f"{HISTORY}/{path}", {"limit": str(limit)})
 
@@ -81,6 +86,7 @@ def before_last(agent: HTTPClient, path: str) -> str:
 
 
 def print_revisions(response: Response, *, as_json: bool) -> None:
+    """Print a list of revisions, as a table or as JSON."""
     with error_prefix("Error reading the history"):
         found = response.decode(list[Revision])
     if as_json:
@@ -98,4 +104,5 @@ def print_revisions(response: Response, *, as_json: bool) -> None:
 
 
 def shorten(text: str) -> str:
+    """``text``, cut to fit a table."""
     return text if len(text) <= MAX_SHOWN else f"{text[: MAX_SHOWN - 3]}..."
