@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import override
+from typing import TypeAlias, override
 
 from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
 from lictor.registry.model.audit import ID_SHOWN
@@ -155,3 +155,18 @@ class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):
     @override
     def targets(self) -> Iterable[str]:
         return [f"acl-binding-rules/{self.id}"]
+
+
+ACLWrite: TypeAlias = (
+    SetToken
+    | DeleteToken
+    | SetPolicy
+    | DeletePolicy
+    | SetRole
+    | DeleteRole
+    | SetAuthMethod
+    | DeleteAuthMethod
+    | SetBindingRule
+    | DeleteBindingRule
+)
+"""A user's write of one ACL record."""

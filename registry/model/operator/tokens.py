@@ -1,11 +1,15 @@
-"""Operator requests that bootstrap ACLs, log in and log out."""
+"""Operator requests that bootstrap ACLs, log in, log out, and try ACL writes."""
 
 from __future__ import annotations
 
 from typing import override
 
+import msgspec
+
 from lictor.registry.model.acl import ACLToken
+from lictor.registry.model.commands.acl import ACLWrite
 from lictor.registry.model.commands.base import Origin
+from lictor.remarks import Remark
 
 from .base import OperatorRequest
 
@@ -47,3 +51,21 @@ class LogOut(OperatorRequest, frozen=True, tag="LogOut"):
     @override
     def __repr__(self) -> str:
         return "LogOut(...)"
+
+
+class ACLDryRun(msgspec.Struct, frozen=True):
+    """The result of :class:`TryACLWrites`."""
+
+    remarks: tuple[tuple[Remark, ...], ...] = ()
+    """For each write, in order."""
+    primary: str = ""
+    """The datacenter to ask instead, if the writes would go there."""
+
+
+class TryACLWrites(OperatorRequest, frozen=True, tag="TryACLWrites"):
+    """Try one ACL write, or several of policies and roles in order. Nothing changes."""
+
+    result = ACLDryRun
+    since_rpc = 16
+
+    writes: tuple[ACLWrite, ...]

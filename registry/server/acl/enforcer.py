@@ -45,6 +45,7 @@ from lictor.registry.state.permissions.check import PermissionCheck, management
 from lictor.registry.state.permissions.in_flight import InFlight
 from lictor.registry.state.store import State
 
+from .last_manager import LastManagerGuard
 from .permissions import CALLS, authorized_command, visible_results
 from .primary_tokens import PrimaryTokens
 
@@ -109,6 +110,8 @@ class ACLEnforcer:
         """The result of a restore in flight. Later commands will meet other tokens and records."""
         self._tokens: dict[str, _Token] = {}
         """By secret, since the last batch was applied."""
+        self._managers = LastManagerGuard(replica.node, replica.machine, settings.datacenter)
+        replica.manager_guard = self._managers
         replica.on_propose = self._proposed
         replica.machine.listen(lambda _: self._tokens.clear())
 
@@ -124,6 +127,7 @@ class ACLEnforcer:
         if declared.claims is not None:
             track(self._in_flight, state, command, applied)
         if declared.acl is management:
+            self._managers.proposed(command, applied)
             self._acl_changes += 1
             applied.add_done_callback(self._acl_change_ended)
         if type(command) is CompleteRestore:
