@@ -178,6 +178,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         types=frozenset({"StartMaintenance", "EndMaintenance", "ExpireMaintenance"}),
         optional_fields={
             "CompleteRestore": ("requested_by", "keeps_deletions", "has_former_id"),
+            "DeleteKeys": ("after",),
         },
         keys={"CAConfiguration": (("config", "tokenfile"),)},
     ),
@@ -209,6 +210,12 @@ class Since:
     """Servers prove tokens to each other, and a server key on Raft streams."""
     KEPT_DELETIONS: Final = 14
     """A restore keeps deleted tokens deleted."""
+    DELETE_STEPS: Final = 14
+    """The history records which entries are the steps of one recursive delete."""
+    FORMER_LOCKS: Final = 14
+    """A rollback restores a key that was locked at its target, and is not locked now."""
+    FORMER_DESCRIPTIONS: Final = 14
+    """An audit record has the descriptions of the tokens that its write changed or deleted."""
 
 
 class NewerFormat(ValueError):

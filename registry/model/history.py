@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from functools import lru_cache
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -131,7 +132,7 @@ class KeyChange(Record, frozen=True, kw_only=True):
     purged: bool = False
     """Whether the past value was purged. The key is then left as it is."""
     locked: bool = False
-    """Whether the key belongs to a lock's holder, now or then. It too is left as it is."""
+    """Whether the key is locked or belongs to a semaphore. It too is left as it is."""
 
 
 class KeyEvent(Record, frozen=True, kw_only=True):
@@ -160,6 +161,97 @@ class KeyEvents(Record, frozen=True, kw_only=True):
     """The ``?page`` of the next page; empty on the last."""
     complete_after: int
     """Changes up to this index may be missing."""
+
+
+class KeyDelete(Record, frozen=True, kw_only=True):
+    """One delete, with those of its keys that have not been written since.
+
+    Fields as in :class:`Revision`.
+    """
+
+    index: int
+    """The index of the delete; of its last step, if it took several."""
+    time: str
+    accessor: str
+    count: int
+    """The number of these keys."""
+    purged: int
+    """How many of them have a value that was purged."""
+    prefix: str
+    """The text that they all begin with."""
+    keys: tuple[str, ...]
+    """The first five of them."""
+    previous_index: int
+    """For a single key, the index of the revision that was deleted; otherwise, or if purged, 0."""
+
+
+class KeyDeletes(Record, frozen=True, kw_only=True):
+    """A page of the deletes below a prefix.
+
+    Fields as in :class:`KeyEvents`.
+    """
+
+    deletes: tuple[KeyDelete, ...]
+    """One page of deletes, newest first."""
+    next: str
+    complete_after: int
+
+
+SkipReason: TypeAlias = Literal[
+    "present", "written", "deleted-again", "excluded", "dropped", "purged"
+]
+
+
+class SkippedKey(Record, frozen=True, kw_only=True):
+    """A deleted key that an undelete leaves as it is."""
+
+    key: str
+    """The name of the key."""
+    reason: SkipReason
+    """``present``: it exists again, with the value and flags that were deleted. ``written``: it
+    exists again, and may differ. ``deleted-again``: a later delete removed it. ``excluded``:
+    ``history.exclude`` covers it. ``dropped``: its value is no longer in the history. ``purged``:
+    its value was purged.
+    """
+
+
+class Undelete(Record, frozen=True, kw_only=True):
+    """What undoing one delete does to the keys that it removed."""
+
+    index: int
+    """The index of the delete."""
+    restored: tuple[str, ...]
+    """The keys that return, ascending."""
+    skipped: tuple[SkippedKey, ...]
+    """The keys that stay as they are."""
+    denied: int
+    """The number of keys that stay deleted because the token may read but not write them. Their
+    names need ``key:write``. Keys that it may not read are not counted.
+    """
+    incomplete: bool
+    """Whether the delete may have removed other keys, whose names the servers no longer have."""
+
+
+class UndeletePlan(msgspec.Struct, frozen=True):
+    """An undelete, with the deleted entry of each key that it restores."""
+
+    summary: Undelete
+    entries: tuple[KVEntry, ...]
+
+
+class KeyCoverage(Record, frozen=True, kw_only=True):
+    """What the history would keep if a key, or the keys below a prefix, were deleted now."""
+
+    count: int
+    """The number of keys that exist."""
+    is_excluded: bool
+    """Whether ``history.exclude`` covers the key or the whole prefix, whether or not it exists."""
+    excluded_count: int
+    """How many of the keys that exist are excluded."""
+    excluded_keys: tuple[str, ...]
+    """The first 100 of those."""
+    may_overflow: bool
+    """Whether the other keys are so large that the history may drop some of them at once."""
 
 
 class RollbackPlan(Record, frozen=True, kw_only=True):

@@ -30,6 +30,31 @@ class ListKeyEvents(Question, frozen=True, tag="ListKeyEvents"):
     after_key: str = ""
 
 
+class ListKeyDeletes(Question, frozen=True, tag="ListKeyDeletes"):
+    """The deletes of keys below a prefix that do not exist now. Value: ``KeyDeletes``."""
+
+    prefix: str
+    limit: int
+    before: int = 0
+    """Only the deletes before this index, if given."""
+
+
+class PlanUndelete(Question, frozen=True, tag="PlanUndelete"):
+    """How to bring back what one delete removed of a key or prefix. Value: ``UndeletePlan``."""
+
+    key: str
+    recurse: bool
+    index: int = 0
+    """That of the delete; 0 for the latest."""
+
+
+class ReadKeyCoverage(Question, frozen=True, tag="ReadKeyCoverage"):
+    """What the history would keep of a key, or of those below it. Value: ``KeyCoverage``."""
+
+    key: str
+    recurse: bool
+
+
 class ReadTimeline(Question, frozen=True, tag="ReadTimeline"):
     """The status changes of a service's checks. Value: a list of ``StatusChange``, newest first."""
 

@@ -13,6 +13,7 @@ from lictor.registry.model.commands.history import (
     SetRetention,
 )
 from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.format_version import Since
 from lictor.registry.model.history import KeyChange
 from lictor.registry.model.records import SEMAPHORE_FLAGS, KVEntry
 from lictor.registry.state import consul_owned
@@ -26,6 +27,7 @@ from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.view import View
 
 from . import kv
+from .format_hold import recorded_format
 
 
 @command(
@@ -87,6 +89,8 @@ def key_changes(
 
     coverage = Coverage(state, to, matters)
     past = PastTable(live, coverage)
+    spares_former = recorded_format(state) < Since.FORMER_LOCKS
+    view.topics.add((state.cluster_format.name,))  # without its index, which is not that of a key
     if recurse:
         view.prefix(live, key)
     else:
@@ -98,7 +102,7 @@ def key_changes(
         purged = version is not None and version.purged
         if _is_held(current) and not _has_past(state, name, to):
             restored, purged = None, True
-        if not (locked := _is_held(current) or _is_held(restored)):
+        if not (locked := _is_held(current) or (spares_former and _is_held(restored))):
             changed_at = max(changed_at, live.key_index(name))
         if purged or (current and (current.value, current.flags)) != (
             restored and (restored.value, restored.flags)
@@ -150,8 +154,8 @@ def _rollback_weight(state: State, write: RollBackKeys) -> int:
 def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     """Restore values and flags; return false, changing nothing, if a key is newer than expected.
 
-    Keys that belong to a holder stay as they are. A log from before fair retention is applied as
-    the servers of that time did.
+    Keys that belong to a holder stay as they are, and a key that was locked returns without its
+    lock. A log of an earlier format is applied as the servers of that time did.
 
     Raises:
         RegistryError: the history does not have that index, or the only key belongs to a holder.

@@ -38,6 +38,17 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, gc=False):
     versions: tuple[Version, ...]
 
 
+class DeleteStep(Commit, frozen=True, array_like=True, gc=False):
+    """One of the entries into which the leader split a recursive delete. Since format 14.
+
+    The steps of one delete have the same accessor, ``after`` and ``prefix``.
+    """
+
+    after: int
+    """An index before the first step."""
+    prefix: str
+
+
 class Gap(msgspec.Struct, frozen=True, array_like=True):
     """What lies between a snapshot and its restore, both excluded. The history does not have it."""
 
@@ -89,9 +100,9 @@ def costs_of(versions: list[Version]) -> list[int]:
 
 def parts_of(commit: Commit, versions: list[Version]) -> list[Commit]:
     """:func:`part_of` for each of ``versions`` alone."""
-    index, time, accessor = commit.index, commit.time, commit.accessor
+    kind, (index, time, accessor, _, _, *rest) = type(commit), msgspec.structs.astuple(commit)
     return [
-        Commit(index, time, accessor, COMMIT_COST + cost, (version,))
+        kind(index, time, accessor, COMMIT_COST + cost, (version,), *rest)
         for version, cost in zip(versions, costs_of(versions), strict=True)
     ]
 
@@ -99,4 +110,4 @@ def parts_of(commit: Commit, versions: list[Version]) -> list[Commit]:
 def part_of(commit: Commit, *versions: Version) -> Commit:
     """``commit`` with only these of its versions."""
     cost = COMMIT_COST + sum(cost_of(version.key, version.old) for version in versions)
-    return Commit(commit.index, commit.time, commit.accessor, cost, versions)
+    return msgspec.structs.replace(commit, cost=cost, versions=versions)

@@ -74,7 +74,7 @@ def list_key_revisions(request: Request) -> ListRevisions:
 )
 def list_folder_changes(request: Request) -> ListKeyEvents:
     """List the changes of the keys below a prefix, newest first, without their values."""
-    return ListKeyEvents(request.rest, False, limit_of(request), *_page(request))  # noqa: FBT003
+    return ListKeyEvents(request.rest, False, limit_of(request), *page_of(request))  # noqa: FBT003
 
 
 @route(
@@ -86,14 +86,14 @@ def list_folder_changes(request: Request) -> ListKeyEvents:
 )
 def list_deleted_keys(request: Request) -> ListKeyEvents:
     """List the deleted keys below a prefix, newest first; ``PreviousIndex`` restores one."""
-    return ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
+    return ListKeyEvents(request.rest, True, limit_of(request), *page_of(request))  # noqa: FBT003
 
 
 @route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
 def purge_key(request: Request) -> Propose[int]:
     """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
     check_datacenter(request.query, request.config.datacenter)
-    return Propose(PurgeHistory(*_keys(request)))
+    return Propose(PurgeHistory(*keys_of(request)))
 
 
 @route(
@@ -130,7 +130,7 @@ def read_timeline(request: Request) -> ReadTimeline:
 )
 def plan_rollback(request: Request) -> PlanRollback:
     """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""
-    return PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
+    return PlanRollback(*keys_of(request), *moment(request.query.get("to"), "to"))
 
 
 @route("PUT", "/v1/lictor/rollback/kv/{key}", acl="key:write", query=("to", "recurse", "cas"))
@@ -141,7 +141,7 @@ def roll_back(request: Request) -> RollBackKeys:
     if time or cas_time:
         raise bad_request("?to and ?cas must be indexes: To and X-Consul-Index of the GET request")
     check_datacenter(request.query, request.config.datacenter)
-    return RollBackKeys(*_keys(request), to=to, expected=cas)
+    return RollBackKeys(*keys_of(request), to=to, expected=cas)
 
 
 @route(
@@ -195,7 +195,8 @@ def _entry(request: Request) -> tuple[str, str]:
     return kind, name
 
 
-def _page(request: Request) -> tuple[int, str]:
+def page_of(request: Request) -> tuple[int, str]:
+    """The index and the key after which ``?page`` continues a list."""
     if not (text := request.query.get("page")):
         return 0, ""
     index, colon, key = text.partition(":")
@@ -204,7 +205,8 @@ def _page(request: Request) -> tuple[int, str]:
     return int(index), key
 
 
-def _keys(request: Request) -> tuple[str, bool]:
+def keys_of(request: Request) -> tuple[str, bool]:
+    """The key in the path, and whether ``?recurse`` makes it a prefix."""
     recurse = "recurse" in request.query
     return request.rest if recurse else request.required(MISSING_KEY), recurse
 
