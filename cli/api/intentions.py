@@ -6,17 +6,21 @@ than Consul 1.9 reads that path as an ID; the request is then repeated by ID.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from lictor.client.errors import Refused
+from lictor.client.errors import AgentError, NotFound, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure
 
+from .entry_review import INTENTIONS_KIND, Review, dry_run
+
 INTENTIONS: Final = "/v1/connect/intentions"
 EXACT: Final = f"{INTENTIONS}/exact"
+READ_TIMEOUT: Final = 1.0
+"""Seconds that a write waits for a read that only its dry run needs."""
 
 
 class Intention(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -101,31 +105,27 @@ def all_intentions(agent: HTTPClient) -> list[Intention]:
 
 
 def find(among: list[Intention], intention: Intention) -> Intention | None:
-    """The one with the same source and destination as ``intention``."""
-    ends = (intention.source, intention.destination)
-    return next((one for one in among if (one.source, one.destination) == ends), None)
+    """The one with the source and destination of ``intention``, in any letter case."""
+    ends = (intention.source.lower(), intention.destination.lower())
+    return next((it for it in among if (it.source.lower(), it.destination.lower()) == ends), None)
 
 
 def refuse_duplicate(among: list[Intention], intention: Intention) -> None:
     """Stop the new ``intention`` from overwriting an existing one.
 
-    Servers match names case-insensitively, so they would overwrite one that differs only in case.
-
     Raises:
         Refused: one has the same source and destination.
     """
-    ends = (intention.source.lower(), intention.destination.lower())
-    for one in among:
-        if (one.source.lower(), one.destination.lower()) == ends:
-            source = f"{one.source_ns or 'default'}/{one.source_name}"
-            destination = f"{one.destination_ns or 'default'}/{one.destination_name}"
-            message = (
-                f"the intention {source} => {destination} exists, with the action "
-                f"{one.decision.upper()}"
-            )
-            if one.id:  # one from a config entry has none
-                message += f" and the ID {one.id}"
-            raise Refused(500, f"{message}; add -replace to overwrite it")
+    if (one := find(among, intention)) is None:
+        return
+    source = f"{one.source_ns or 'default'}/{one.source_name}"
+    destination = f"{one.destination_ns or 'default'}/{one.destination_name}"
+    message = (
+        f"the intention {source} => {destination} exists, with the action {one.decision.upper()}"
+    )
+    if one.id:  # one from a config entry has none
+        message += f" and the ID {one.id}"
+    raise Refused(500, f"{message}; add -replace to overwrite it")
 
 
 def _ends(one: Intention) -> dict[str, str]:
@@ -137,7 +137,8 @@ def _takes_exact_for_an_id(refused: Refused) -> bool:
 
 
 def write(agent: HTTPClient, one: Intention, existing: Intention | None) -> None:
-    """Create ``one``, or replace ``existing`` with it. Raises AgentError."""
+    """Create ``one``, or replace ``existing`` with it, after a dry run. Raises AgentError."""
+    review = _review(agent, one, is_deleted=False)
     try:
         agent.put(EXACT, _ends(one), body=one)
     except Refused as refused:
@@ -147,13 +148,62 @@ def write(agent: HTTPClient, one: Intention, existing: Intention | None) -> None
             agent.post(INTENTIONS, body=one)
         else:
             agent.put(f"{INTENTIONS}/{existing.id}", body=one)
+    review.finish()
 
 
 def remove(agent: HTTPClient, found: Intention) -> None:
-    """Delete ``found``. Raises AgentError."""
+    """Delete ``found``, after a dry run. Raises AgentError."""
+    review = _review(agent, found, is_deleted=True)
     try:
         agent.delete(EXACT, _ends(found))
     except Refused as refused:
         if not _takes_exact_for_an_id(refused):
             raise
         agent.delete(f"{INTENTIONS}/{found.id}")
+    review.finish()
+
+
+def remove_by_id(agent: HTTPClient, id_: str) -> None:
+    """Delete the intention with this ID, after a dry run. Raises AgentError."""
+    try:
+        found = agent.get(f"{INTENTIONS}/{id_}", timeout=READ_TIMEOUT).decode(Intention)
+    except AgentError as error:
+        review = Review.failed(error)
+    else:
+        review = _review(agent, found, is_deleted=True)
+    agent.delete(f"{INTENTIONS}/{id_}")
+    review.finish()
+
+
+def _review(agent: HTTPClient, one: Intention, *, is_deleted: bool) -> Review:
+    """Print the remarks on the destination's entry with ``one``, or without it."""
+    name = one.destination_name
+    try:
+        entry = _read_entry(agent, name)
+        with parsing_response():
+            key = one.source.lower()
+            sources = [it for it in entry.get("Sources") or () if _source_key(it) != key]
+    except AgentError as error:
+        return Review.failed(error)
+    if one.destination != name:
+        return Review(unchecked="its destination is not in the default namespace")
+    if not is_deleted:
+        source = {"Name": one.source_name, "Namespace": one.source_ns, "Action": one.action}
+        sources.append(source | {"Permissions": one.permissions})
+    review = dry_run(
+        agent, INTENTIONS_KIND, name, entry | {"Sources": sources} if sources else None
+    )
+    review.enforce(has_consent=True)
+    return review
+
+
+def _read_entry(agent: HTTPClient, destination: str) -> dict[str, Any]:
+    path = f"/v1/config/{INTENTIONS_KIND}/{destination}"
+    try:
+        return agent.get(path, {"durations": "text"}, timeout=READ_TIMEOUT).decode(dict[str, Any])
+    except NotFound:
+        return {"Kind": INTENTIONS_KIND, "Name": destination}
+
+
+def _source_key(source: dict[str, Any]) -> str:
+    return _qualified(source.get("Namespace", ""), source["Name"]).lower()

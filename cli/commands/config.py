@@ -7,13 +7,12 @@ from typing import Any
 import msgspec
 
 from lictor import phrases
-from lictor.cli.api.intention_plan import warning_of_denials
-from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
+from lictor.cli.api.entry_review import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_entry, parse_either
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, wants_json
-from lictor.client.errors import Refused
+from lictor.client.errors import NotFound, PermissionDenied, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure, error_prefix
@@ -37,8 +36,6 @@ config = Group(
 
 for _command in CONFIG_COMMANDS:
     config.add_command(_command)
-
-"""The prefix of the server's error for an entry that it cannot decode."""
 
 
 class Named(msgspec.Struct, frozen=True, rename="pascal"):
@@ -74,19 +71,16 @@ def write(
     label = _label(entry)
     kind, _, name = label.partition("/")
     index = modify_index if cas else None
-    if kind == "service-resolver":
+    if kind == "service-resolver" and name and (live := _released_resolver(agent, label)):
         from lictor.cli.api.routing.releases import keeping_release  # here, to start faster
 
-        entry, index = keeping_release(agent, entry, index)
-    check_entry(agent, kind, name, entry, is_allowed=allow_dead_ends)
-    before = _read_before(agent, label)
+        entry, index = keeping_release(entry, live, index)
+    review = check_entry(agent, kind, name, entry, has_consent=allow_dead_ends)
     try:
-        with (
-            error_prefix(f"Error writing config entry {label}"),
-            warning_of_denials(agent, name, kind=kind),
-        ):
+        with error_prefix(f"Error writing config entry {label}"):
             query = {"cas": None if index is None else str(index)}
-            done = agent.put("/v1/config", query, body=entry).decode(bool)
+            response = agent.put("/v1/config", query, body=entry)
+            done = response.decode(bool)
     except Failure as failure:
         # Consul's CLI decodes the entry itself. We let the server decode it, and print the same.
         cause = failure.__cause__
@@ -101,8 +95,7 @@ def write(
             f"Error: {label} was not written, because it is not at -modify-index; read it again"
         )
     echo(f"Config entry written: {label}")
-    for warning in _warnings(agent, entry, before):
-        echo(f"Warning: {warning}", err=True)
+    review.finish(label, response)
 
 
 def _read_entry(path: str) -> dict[str, Any]:
@@ -115,47 +108,14 @@ def _read_entry(path: str) -> dict[str, Any]:
     return entry
 
 
-def _read_before(agent: HTTPClient, label: str) -> Any:
-    """What the warnings compare the entry ``label`` with."""
-    from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
-
-    kind, _, name = label.partition("/")
-    return entry_warnings.read_before(agent, kind, name)
-
-
-def _warnings(agent: HTTPClient, document: dict[str, Any], before: object) -> list[str]:
-    """The settings of a written entry that a data plane lacks, and its effects on other entries."""
-    # imported here, so that the other commands start faster
-    from lictor.cli.api import entry_warnings
-    from lictor.connect.discovery.config_entries import TYPE_OF
-    from lictor.registry.compat import mapstructure
-
-    name = document.get("Kind") or document.get("kind", "")
-    if name == "service-intentions":
-        found = entry_warnings.of_permissions(agent, name, _label(document).partition("/")[2])
-        if (service := _denying(document)) and (chain := entry_warnings.chain_of(agent, service)):
-            found += entry_warnings.silent_callers(agent, service, chain.protocol)
-        return found
-    kind = TYPE_OF.get(name)
-    if kind is None:
-        return []
-    try:
-        entry = mapstructure.decode(document, kind, strict=False)
-    except mapstructure.Undecodable as error:  # a newer agent has accepted it
-        return [f"the settings were not checked against the data planes: {error}"]
-    return entry_warnings.of_entry(agent, entry, before)
-
-
-def _denying(intentions: dict[str, Any]) -> str:
-    """The destination of a ``service-intentions`` entry, if the entry denies some source."""
-    named = {key.lower(): value for key, value in intentions.items()}
-    sources = named.get("sources") or ()
-    denies = any(
-        key.lower() == "action" and value == "deny"
-        for source in ([sources] if isinstance(sources, dict) else sources)
-        for key, value in (source or {}).items()
-    )
-    return str(named.get("name", "")) if denies else ""
+def _released_resolver(agent: HTTPClient, label: str) -> dict[str, Any] | None:
+    """The stored resolver ``label``, if ``lictor rollout`` may have written to it."""
+    with error_prefix(f"Error writing config entry {label}"):
+        try:
+            live = agent.get(f"/v1/config/{label}", {"durations": "text"}).decode(dict[str, Any])
+        except NotFound, PermissionDenied:  # the write names the permission that it needs
+            return None
+    return live if live.get("Meta") else None
 
 
 def _label(entry: dict[str, Any]) -> str:
@@ -245,12 +205,8 @@ def delete(
         raise Failure("Error: -cas needs the entry's current index in -modify-index")
     if modify_index and not cas:
         raise Failure("Error: -modify-index has no effect unless you add -cas")
-    check_entry(agent, kind, name, None, is_allowed=allow_dead_ends)
-    before = _read_before(agent, kind) if kind == "proxy-defaults" else None
-    with (
-        error_prefix(f"Error deleting config entry {kind}/{name}"),
-        warning_of_denials(agent, name, kind=kind),
-    ):
+    review = check_entry(agent, kind, name, None, has_consent=allow_dead_ends)
+    with error_prefix(f"Error deleting config entry {kind}/{name}"):
         query = {"cas": str(modify_index) if cas else None}
         answer = agent.delete(f"/v1/config/{kind}/{name}", query)
         # Consul 1.8 always responds with {}.
@@ -261,10 +217,4 @@ def delete(
             "again"
         )
     echo(f"Config entry deleted: {kind}/{name}")
-    if kind in {"proxy-defaults", "service-defaults"}:
-        from lictor.cli.api import entry_warnings  # here, as above
-        from lictor.connect.discovery import support
-
-        interruptions = () if before is None else support.interruptions(before, None)
-        for warning in (*interruptions, *entry_warnings.of_permissions(agent, kind, name)):
-            echo(f"Warning: {warning}", err=True)
+    review.finish()

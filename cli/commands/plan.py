@@ -16,22 +16,23 @@ from lictor.cli.api.apply.layout import Layout
 from lictor.cli.api.apply.masking import mask_for
 from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
-from lictor.cli.api.intention_plan import Plan, request_plan, warn_of_denials
-from lictor.cli.api.routing.guard import allow_dead_ends_flag, dead_ends, enforce
-from lictor.cli.api.routing.model import NewDeadEnd
+from lictor.cli.api.entry_review import CONSENT_FLAG, allow_dead_ends_flag
+from lictor.cli.api.remarks import enforce
 from lictor.cli.api.settings import Http
+from lictor.cli.api.write_warnings import labelled
 from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text, wants_json
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.connect.intentions.plan import Plan
+from lictor.connect.intentions.plan_text import plan_lines
 from lictor.plurals import counted
-from lictor.process.errors import Failure, error_prefix
+from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
 from lictor.process.output_file import require_replaceable
 from lictor.process.terminal import echo, echo_data, echo_styled
-from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import ACL_KINDS, KV
+from lictor.remarks import Remark
 from lictor.runtime.os_text import open_error
 from lictor.runtime.text import encoding_of
 
@@ -105,12 +106,13 @@ def plan(
     mode, layout = _options(flags)
     if out:
         require_replaceable(out, "saved plan", _is_saved_plan)
-    found, saved = _compare(agent, args, mode, layout, plan_file=out)
+    found, saved = _compare(agent, args, mode, layout, plan_file=out, with_all_flows=True)
     found.require_valid(with_permissions=not found.is_read_only)
     if found.is_read_only and found.changes:
         _warn("this token may write nothing of the plan, so apply needs another")
-    traffic = _traffic(agent, found.changes)
-    ends = _dead_ends(agent, found.changes)
+    calls = plan_lines(msgspec.convert(found.traffic, Plan)) if found.traffic else []
+    in_output = (*calls, *(end.summary for end in found.dead_ends))
+    _enforce([it for it in found.remarks if not it.text.endswith(in_output)], has_consent=True)
     if out:
         try:
             Path(out).write_bytes(msgspec.json.encode(saved))
@@ -126,12 +128,12 @@ def plan(
             "LeftToOthers": found.decision.left,
             "MayBeOthers": found.decision.doubted,
             "Inventory": found.stored.name,
-            "Traffic": traffic,
-            "DeadEnds": msgspec.to_builtins(ends),
+            "Traffic": found.traffic,
+            "DeadEnds": msgspec.to_builtins(found.dead_ends),
         }
         echo_data(to_json(result))
     else:
-        _print(found, diffs, traffic and msgspec.convert(traffic, Plan), ends)
+        _print(found, diffs, calls)
     return EXIT_DRIFT if found.changes else 0
 
 
@@ -165,15 +167,10 @@ def apply(
         _warn("this token may not record the folder's items in its inventory")
     elif found.must_save:
         found.require_valid(with_permissions=True)
-        enforce(_dead_ends(agent, found.changes), is_allowed=allow_dead_ends)
-        changed = (it for it in found.changes if it.item.kind == INTENTIONS)
-        before = {it.item.name: it.old.document if it.old else None for it in changed}
+        _enforce(found.remarks, has_consent=allow_dead_ends)
         for change in found.acl_changes:
             _print_change(change, _diff(change))
-        try:
-            Writer(agent, found, echo).write()
-        finally:  # the writes before a failure stay
-            warn_of_denials(agent, before, with_opened=True)
+        Writer(agent, found, echo).write()
     _print_left(found)
     echo(f"Applied {counted(len(found.changes), 'change')}." if found.changes else "No changes.")
 
@@ -186,6 +183,7 @@ def _compare(
     *,
     plan_file: str,
     name: str = "",
+    with_all_flows: bool = False,
 ) -> tuple[Difference, SavedPlan]:
     if len(args) != 1:
         raise Failure("Error: expected one argument, the folder DIR or a FILE of entries")
@@ -195,7 +193,7 @@ def _compare(
             f"Error: {args[0]} is no folder, so it has no inventory to prune, and no keys"
         )
     name = folder.layout.name or name or folder.path.resolve().name
-    found = Difference(agent, folder, name, mode, _warn)
+    found = Difference(agent, folder, name, mode, _warn, with_all_flows=with_all_flows)
     for change in found.changes:
         if change.new and change.new.kind == KV and (cause := _windows_mark(change.new.content)):
             _warn(f"{change.id} has {cause}, which will be part of its value")
@@ -229,37 +227,24 @@ def _saved_plan(path: str, mode: Mode, flags: Layout) -> SavedPlan:
     return saved
 
 
-def _dead_ends(agent: HTTPClient, changes: Sequence[Change]) -> list[NewDeadEnd]:
-    draft = {(it.item.kind, it.item.name): it.new.document if it.new else None for it in changes}
-    return dead_ends(agent, draft)
+def _enforce(remarks: Sequence[Remark], *, has_consent: bool) -> None:
+    """Show ``remarks``, each with the entry that it is about."""
+    named = [
+        msgspec.structs.replace(it, text=labelled(it.item, it.text)) if it.item else it
+        for it in remarks
+    ]
+    enforce(named, consent_flag=CONSENT_FLAG, has_consent=has_consent)
 
 
-def _traffic(agent: HTTPClient, changes: Sequence[Change]) -> Any:
-    """The response of ``intention plan``; ``None`` if no intentions change."""
-    changed = [change for change in changes if change.item.kind == INTENTIONS]
-    if not changed:
-        return None
-    if len(changed) > DRAFT_ENTRIES.maximum:
-        _warn(f"traffic is not evaluated for more than {DRAFT_ENTRIES.maximum} destinations")
-        return None
-    draft = {it.item.name: it.new.document if it.new else None for it in changed}
-    with error_prefix("Error planning intentions"):
-        response = request_plan(agent, draft)
-        response.decode(Plan).warn_of_unseen()
-        return response.value()
-
-
-def _print(
-    found: Difference, diffs: dict[str, list[str]], traffic: Plan | None, ends: Sequence[NewDeadEnd]
-) -> None:
+def _print(found: Difference, diffs: dict[str, list[str]], calls: Sequence[str]) -> None:
     for change in found.changes:
         _print_change(change, diffs[change.id])
-    if traffic is not None:
-        echo(*traffic.lines)
-    for each in ends:
-        echo_styled(f"Dead end: {each.summary}", bold=True)
-    if any(each.is_served for each in ends):
-        echo("apply refuses this plan, unless you add -allow-dead-ends.")
+    if calls:
+        echo(*calls)
+    for end in found.dead_ends:
+        echo_styled(f"Dead end: {end.summary}", bold=True)
+    if any(remark.level == "objection" for remark in found.remarks):
+        echo(f"apply refuses this plan, unless you add {CONSENT_FLAG}.")
     for id_ in found.decision.not_pruned:
         echo(f"Not in the folder; -prune would delete it: {id_}")
     _print_left(found)

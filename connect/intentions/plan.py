@@ -82,6 +82,25 @@ class DeclaredChange(Record, frozen=True, kw_only=True):
     after: tuple[PlannedVerdict, ...]
 
 
+class Plan(Record, frozen=True, kw_only=True):
+    """The result of a dry run."""
+
+    index: int
+    """The index at which the current intentions were read."""
+    judged: int
+    """The number of flows that the draft concerns."""
+    changes: tuple[Change, ...]
+    """The flows whose verdict would change, most severe first."""
+    declared: tuple[DeclaredChange, ...] = ()
+    """The upstreams and gateways' routes whose verdict would change, with or without traffic."""
+    unseen: tuple[str, ...] = ()
+    """Why calls may be missing from the plan."""
+    unknown_added: tuple[str, ...] = ()
+    """The names that match no known service, in the intentions that the draft adds or changes."""
+    unknown_removed: tuple[str, ...] = ()
+    """The unknown names in the intentions that the draft removes or changes."""
+
+
 class Dependency(NamedTuple):
     """An upstream of a service, or a route of a gateway."""
 

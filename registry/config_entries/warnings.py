@@ -1,7 +1,7 @@
-"""What a config entry that was just written does to other entries, or lacks in a data plane.
+"""What a config entry does to other entries, or lacks in a data plane.
 
-Sans-IO: :func:`after_write` yields what it needs to read. The agent runs it for every write, and
-``config write`` runs it itself.
+Sans-IO: :func:`after_write` yields what it needs to read. The agent runs it after every write, and
+a dry run on the entries as they would be.
 """
 
 from __future__ import annotations

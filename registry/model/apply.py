@@ -90,6 +90,29 @@ class WriteProblem(Record, frozen=True, kw_only=True):
     """Whether the token may read the item, but not write it."""
 
 
+class NewDeadEnd(Record, frozen=True, kw_only=True):
+    """A share of a route's traffic that would find no healthy instance."""
+
+    subject: str
+    """The service that callers ask for, or a gateway's entry as ``kind/name``."""
+    route: str
+    """The route's label; empty for the route that takes all other requests."""
+    percent: float
+    """The share of the route's traffic."""
+    cause: str
+    """Why it would find no healthy instance."""
+    served: bool
+    """Whether traffic that succeeded within the last minute would fail."""
+
+    @property
+    def summary(self) -> str:
+        """The dead end as a sentence."""
+        route = f" on the route {self.route}" if self.route else ""
+        served = ", which is served now," if self.served else ""
+        traffic = f"{self.percent:g}% of the traffic to {self.subject}{route}{served}"
+        return f"{traffic} would fail: {self.cause}"
+
+
 class DryRun(Record, frozen=True, kw_only=True):
     """The order in which to write config entries, and the writes that would fail."""
 

@@ -40,7 +40,14 @@ class Difference:
     """
 
     def __init__(
-        self, agent: HTTPClient, folder: Folder, name: str, mode: Mode, warn: Callable[[str], None]
+        self,
+        agent: HTTPClient,
+        folder: Folder,
+        name: str,
+        mode: Mode,
+        warn: Callable[[str], None],
+        *,
+        with_all_flows: bool = False,
     ) -> None:
         self._warn = warn
         self.has_inventory = not folder.is_file
@@ -51,7 +58,9 @@ class Difference:
         self.acl_changes = in_order(self.changes)
         if self.acl_changes or acl_ids(folder.items):
             self.servers.require_primary()
-        self._check(list(problems_of(agent, self.acl_changes, folder.items)))
+        self._check(
+            list(problems_of(agent, self.acl_changes, folder.items)), with_all_flows=with_all_flows
+        )
         for change in self.acl_changes:
             if change.new is None and (holders := holders_of(agent, change.item)):
                 warn(f"deleting {change.id} takes it from {holders}")
@@ -155,12 +164,14 @@ class Difference:
                 " never pruned. If you delete it, apply creates it anew while the folder has it."
             )
 
-    def _check(self, acl_problems: Sequence[WriteProblem]) -> None:
+    def _check(self, acl_problems: Sequence[WriteProblem], *, with_all_flows: bool) -> None:
         """Run the dry run, and put the changes in its order."""
         saved = (self.inventory, *self.released) if self.must_save and self.has_inventory else ()
         records = [Change(item.id, None, item) for item in map(inventory_item, saved)]
-        found = self.servers.dry_run([*self.changes, *records])
-        self.steps = found.steps
+        found = self.servers.dry_run([*self.changes, *records], with_all_flows=with_all_flows)
+        self.steps, self.dead_ends, self.traffic = found.steps, found.dead_ends, found.traffic
+        self.remarks = [remark for remark in found.remarks or () if remark.level != "refusal"]
+        """Those of the dry run; :meth:`require_valid` reports its refusals."""
         position = {step.id: at for at, step in enumerate(found.steps)}
         self.changes.sort(key=lambda change: (position.get(change.id, len(position)), change.id))
         locked = [

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from lictor import shell
+from lictor.cli.api.entry_review import DRY_RUN, OLD_AGENT
 from lictor.cli.api.federation import CLAIMS, Claims, probe_federation, read_federation
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
@@ -22,22 +23,28 @@ from lictor.registry.model.apply import (
     ACL_KINDS,
     KV,
     DryRun,
+    NewDeadEnd,
     entry_write,
 )
 from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
+from lictor.remarks import Remark
 
 from .changes import Change, Item, entry_ids
 from .live_state import in_datacenter, list_entries
 from .ownership import Claim
 
-DRY_RUN: Final = "/v1/lictor/apply/dry-run"
 CHUNK: Final = 1000
 """Keys in one request."""
 
 
-class _DryRun(DryRun, frozen=True, kw_only=True):
-    max_txn_bytes: int
+class Preview(DryRun, frozen=True, kw_only=True):
+    """The response of the dry run. That of an earlier release has no remarks."""
+
+    max_txn_bytes: int = input_limits.TXN_BODY.maximum
+    remarks: tuple[Remark, ...] | None = None
+    dead_ends: tuple[NewDeadEnd, ...] = ()
+    traffic: dict[str, Any] | None = None
 
 
 class Servers:
@@ -103,10 +110,13 @@ class Servers:
                     raise Failure(f"Error: {problem}", remedy) from error
                 self._warn(problem)
 
-    def dry_run(self, changes: Sequence[Change]) -> DryRun:
-        """The order of the entries among ``changes``, and every write that would fail."""
+    def dry_run(self, changes: Sequence[Change], *, with_all_flows: bool) -> Preview:
+        """The order of the entries among ``changes``, what they cause, and every failing write.
+
+        Intentions are checked against the recent flows, or ``with_all_flows``.
+        """
         entries = [change for change in changes if change.item.kind not in {KV, *ACL_KINDS}]
-        found = self._try_entries(entries) if entries else DryRun()
+        found = self._try_entries(entries, "" if with_all_flows else None) if entries else Preview()
         keys = [
             {"Key": c.item.name, "Size": len(c.new.content) if c.new else 0, "Delete": not c.new}
             for c in changes
@@ -116,12 +126,12 @@ class Servers:
         for start in range(0, len(keys), CHUNK):
             with error_prefix("Error checking the keys"):
                 response = self._agent.post(DRY_RUN, body={"Keys": keys[start : start + CHUNK]})
-                answer = response.decode(_DryRun)
+                answer = response.decode(Preview)
             problems += answer.problems
             self.max_txn_bytes = answer.max_txn_bytes
-        return DryRun(steps=found.steps, problems=tuple(problems))
+        return msgspec.structs.replace(found, problems=tuple(problems))
 
-    def _try_entries(self, changes: Sequence[Change]) -> DryRun:
+    def _try_entries(self, changes: Sequence[Change], since: str | None) -> Preview:
         here, home = self._here, in_datacenter(self._agent, "")
         body = {
             "Entries": [change.new.document for change in changes if change.new],
@@ -134,14 +144,18 @@ class Servers:
                     f"Error: config entries would be written in the agent's datacenter, which does"
                     f" not share them with {here.datacenter}. Use an agent of {here.datacenter}."
                 )
-            primary = in_datacenter(self._agent, here.primary_datacenter)
             try:
-                return primary.post(DRY_RUN, body=body).decode(_DryRun)
+                found = self._agent.post(DRY_RUN, {"since": since}, body=body).decode(Preview)
             except Refused as error:
                 if error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
                     raise
-        self._warn("the entries are too large for one request, so permissions are not checked")
-        return _dry_run_here(home, changes)
+            else:
+                if found.remarks is None:
+                    self._warn(f"the change was not checked: {OLD_AGENT}")
+                return found
+        self._warn("the entries are too large for one request, so only their validity is checked")
+        ordered = _dry_run_here(home, changes)
+        return Preview(steps=ordered.steps, problems=ordered.problems)
 
 
 def _claims_in(agent: HTTPClient, ids: Sequence[str], own: str) -> Iterator[Claims]:

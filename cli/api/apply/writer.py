@@ -46,6 +46,7 @@ class Writer:
         self._inventory = found.inventory
         self._changes = {change.id: change for change in found.changes}
         self._indexes = {change.id: change.index for change in found.changes}
+        self._shown = {remark.text for remark in found.remarks}
 
     def write(self) -> None:
         """Write everything. Raises Failure; the writes before it stay."""
@@ -123,7 +124,7 @@ class Writer:
                 raise Stale(change.id)
         if step.interim is None or item is None:
             self._done(change)
-            echo_warnings(str(change.id), response)
+            echo_warnings(str(change.id), response, self._shown)
             return
         written = read_items(self._agent, {change.id}).get(change.id)
         if written is None or written.content != item.content:

@@ -1,1 +1,1 @@
-"""Keeps a write of config entries from undoing a release, or from sending traffic nowhere."""
+"""Keeps a write of config entries from undoing a release."""

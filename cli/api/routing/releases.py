@@ -10,12 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from lictor.client.errors import NotFound, PermissionDenied
-from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery import release
 from lictor.connect.discovery.release import PREVIOUS_KEY, REPLACED_KEY, VERSION_PREFIX
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter
-from lictor.process.errors import error_prefix
 from lictor.process.terminal import echo
 
 from .entries import document_of, parsed
@@ -60,24 +57,12 @@ def kept_default(written: ServiceResolver, merged: ServiceResolver) -> str:
 
 
 def keeping_release(
-    agent: HTTPClient, document: dict[str, Any], index: int | None
+    document: dict[str, Any], stored: dict[str, Any], index: int | None
 ) -> tuple[dict[str, Any], int | None]:
-    """What ``config write`` sends for a resolver, and the index for its check-and-set.
-
-    Raises:
-        Failure: the current resolver cannot be read.
-    """
-    written = parsed(document)
+    """What ``config write`` sends for a resolver, and the index for its check-and-set."""
+    written, live = parsed(document), parsed(stored)
     if not isinstance(written, ServiceResolver) or release.records(written):  # an edited copy
         return document, index
-    with error_prefix(f"Error writing config entry service-resolver/{written.name}"):
-        try:
-            found = agent.get(
-                f"/v1/config/service-resolver/{written.name}", {"durations": "text"}
-            ).decode(dict[str, Any])
-        except NotFound, PermissionDenied:  # the write names the permission that it needs
-            return document, index
-    live = parsed(found)
     if not isinstance(live, ServiceResolver) or not release.records(live):
         return document, index
     merged = merged_resolver(written, live)
@@ -87,7 +72,7 @@ def keeping_release(
         echo(f"Warning: DefaultSubset takes the traffic back from {version}", err=True)
     if note := kept_default(written, merged):
         echo(f"Warning: {note}", err=True)
-    return document_of(merged), found.get("ModifyIndex") if index is None else index
+    return document_of(merged), stored.get("ModifyIndex") if index is None else index
 
 
 def _handwritten(resolver: ServiceResolver) -> ServiceResolver:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor import phrases
+from lictor.cli.api.entry_review import check_entry
 from lictor.cli.api.intentions import all_intentions, between, find, refuse_duplicate, write
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
@@ -166,13 +167,16 @@ def expose(
     exposed = {"Name": service, "Hosts": list(host) or None}
     with parsing_response():
         _add(entry.setdefault("Listeners", []), exposed, port=port, protocol=protocol)
+    review = check_entry(agent, GATEWAY, ingress_gateway, entry, has_consent=True)
     with error_prefix("Error writing the gateway's entry"):
-        done = agent.put("/v1/config", {"cas": str(index)}, body=entry).decode(bool)
+        response = agent.put("/v1/config", {"cas": str(index)}, body=entry)
+        done = response.decode(bool)
     if not done:
         raise Failure(
             "Error: another writer changed the gateway's entry meanwhile; run the command again"
         )
     echo(f'{phrases.INGRESS_UPDATED} "{ingress_gateway}"')
+    review.finish(f"{GATEWAY}/{ingress_gateway}", response)
     _allow(agent, ingress_gateway, service)
 
 
@@ -218,7 +222,7 @@ def _allow(agent: HTTPClient, source: str, destination: str) -> None:
     with error_prefix("Error creating intention"):
         there = all_intentions(agent)
         existing = find(there, intention)
-        if existing is None:
+        if existing is None or existing.source != intention.source:  # it is another caller's
             refuse_duplicate(there, intention)
         elif existing.decision == "allow":
             echo(f'Intention already exists for "{source}" -> "{destination}"')

@@ -5,9 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from lictor.cli.api.routing.guard import check_entry
+from lictor.cli.api.entry_review import check_entry
 from lictor.cli.api.settings import Http
-from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.commands.base import command
 from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
@@ -43,13 +42,13 @@ def set_protocol(agent: HTTPClient, args: tuple[str, ...]) -> None:
     with error_prefix("Error listing the services"):
         registered = agent.get("/v1/catalog/services").decode(dict[str, Any])
     entry["Protocol"] = protocol
-    check_entry(agent, KIND, service, entry, is_allowed=False)
+    review = check_entry(agent, KIND, service, entry, has_consent=False)
     with error_prefix(f"Error writing config entry {label}"):
         response = agent.put("/v1/config", {"cas": str(entry.get("ModifyIndex", 0))}, body=entry)
         is_written = response.decode(bool)
     if not is_written:
         raise Failure(f"Error: {label} was not written, because it has just changed; try again")
     echo(f"New connections to {service} use the protocol {protocol}.")
-    echo_warnings(label, response)
+    review.finish(label, response)
     if service.lower() not in map(str.lower, registered):
         echo(f"Warning: no service named {service} is registered in this datacenter.", err=True)

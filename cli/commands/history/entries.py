@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from lictor.cli.api import intention_plan
-from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
+from lictor.cli.api import entry_review
 from lictor.cli.api.settings import Http
-from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.commands.base import command
 from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.flags import TEXT, flag
@@ -74,7 +72,7 @@ def entry_diff(agent: HTTPClient, kind: str, name: str, format: str, from_: str)
 @command("rollback", http=Http.SERVER, summary="Restore an entry's past content")
 @_entry_flags
 @rollback_flags
-@allow_dead_ends_flag
+@entry_review.allow_dead_ends_flag
 def entry_rollback(
     agent: HTTPClient,
     kind: str,
@@ -98,22 +96,19 @@ def entry_rollback(
     if past and HIDDEN in (past.get("PrivateKey"), past.get("Certificate"), _local_jwks(past)):
         raise Failure("Error! That revision has a private key, which needs acl:write to restore")
     index = current.get("ModifyIndex", 0) if current else 0
-    if lines:
-        check_entry(agent, kind, name, past, is_allowed=allow_dead_ends or dry_run)
-    if dry_run and lines and kind == intention_plan.KIND:
-        intention_plan.warn_of_denials(agent, {name: past}, is_written=False)
+    if dry_run and lines:
+        entry_review.dry_run(agent, kind, name, past).preview()
     if dry_run or not lines:
         echo(not_written(int(bool(lines)), str(index)))
         return
+    review = entry_review.check_entry(agent, kind, name, past, has_consent=allow_dead_ends)
     query = {"cas": str(min(modify_index or index, index))}
     with error_prefix("Error rolling back"):
         done = agent.put(f"/v1/lictor/rollback/{path}", query | {"to": to})
         if not done.decode(bool):
             raise Failure(CHANGED)
     echo(f"Config entry rolled back: {kind}/{name}")
-    echo_warnings(f"{kind}/{name}", done)
-    if kind == intention_plan.KIND:
-        intention_plan.warn_of_denials(agent, {name: current})
+    review.finish(f"{kind}/{name}", done)
 
 
 @command("purge", http=Http.SERVER, summary="Erase an entry's past revisions")

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.intention_plan import warning_of_denials
 from lictor.cli.api.intentions import (
     INTENTIONS,
     Intention,
@@ -16,6 +15,7 @@ from lictor.cli.api.intentions import (
     find,
     refuse_duplicate,
     remove,
+    remove_by_id,
     write,
 )
 from lictor.cli.api.settings import Http
@@ -30,38 +30,12 @@ from lictor.process.errors import Failure, Silent, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 
+from .explain import explain
 from .plan import plan
 from .suggest import suggest
 
-EXPLAIN: Final = "/v1/lictor/intentions/explain"
-
 NONE_FOUND: Final = 2
 """The exit code of ``intention list`` when there is nothing to list, and of a failed check."""
-
-
-class Considered(msgspec.Struct, frozen=True, rename="pascal"):
-    """An intention that was evaluated."""
-
-    rule: Intention
-    applies: bool
-    decides: bool
-
-    @property
-    def outcome(self) -> str:
-        """The rule's effect on the decision. A label can shadow the rule too."""
-        if self.decides:
-            return "decides"
-        return "shadowed" if self.applies else "does not match"
-
-
-class Explanation(msgspec.Struct, frozen=True, rename="pascal"):
-    """The response of the explain endpoint."""
-
-    allowed: bool
-    reason: str
-    index: int
-    considered: tuple[Considered, ...] = ()
-    unseen: str = ""
 
 
 intention = Group(
@@ -81,6 +55,7 @@ intention = Group(
     $ lictor intention match db
     """,
 )
+intention.add_command(explain)
 intention.add_command(plan)
 intention.add_command(suggest)
 
@@ -142,22 +117,12 @@ def create(
         with error_prefix(f'Error creating intention "{one.sentence}"'):
             if existing is None:
                 refuse_duplicate(there, one)
-            with warning_of_denials(agent, one.destination_name):
-                write(agent, one, existing)
+            write(agent, one, existing)
         if existing is None:
             echo(f"Created: {one.sentence}")
         elif lost := [it for it in existing.permissions or () if it not in (one.permissions or ())]:
             pair = f"{one.source} => {one.destination}"
             echo(f"Warning: the update removed {len(lost)} L7 permission(s) of {pair}", err=True)
-    _warn_of_denies(agent, intentions)
-
-
-def _warn_of_denies(agent: HTTPClient, intentions: list[Intention]) -> None:
-    for service in dict.fromkeys(one.destination for one in intentions if one.action == "deny"):
-        from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
-
-        for warning in entry_warnings.silent_callers(agent, service):
-            echo(f"Warning: {warning}", err=True)
 
 
 _SET_BY_SERVERS = ("UpdatedAt", "Hash", "CreateIndex", "ModifyIndex", "DefaultAddr", "DefaultPort")
@@ -266,84 +231,6 @@ def check(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
 
 
 @intention.command(
-    "explain",
-    usage="[options] SRC DST",
-    max_args=2,
-    misuse_code=NONE_FOUND,
-    http=Http.SERVER,
-    summary="Explain why a connection or request is allowed or denied",
-)
-@flag("-path", TEXT, "Explain an HTTP request for this path.", default="")
-@flag("-method", TEXT, "The request's method; GET by default with -path or -header.", default="")
-@flag("-header", TEXT, "A header of the request, name:value. May be repeated.", multiple=True)
-@flag("-port", TEXT, "The port of a container, if it is not the declared one.", default="")
-@format_flag
-def explain(
-    agent: HTTPClient,
-    args: tuple[str, ...],
-    path: str,
-    method: str,
-    header: tuple[str, ...],
-    port: str,
-    format: str,
-) -> int:
-    """Prints whether SRC may connect to DST, and which intention decides.
-
-    Lists every intention considered, in evaluation order. Exits 0 if the
-    connection is allowed, 1 if it is denied, and 2 on an error.
-
-    $ lictor intention explain web db
-
-    For an HTTP service, explain a request:
-
-    $ lictor intention explain -path=/admin -method=POST -header=x-user:eve web db
-
-    A container's label lictor.allow can deny a call too, at some ports or at all:
-
-    $ lictor intention explain -port=9187 prometheus db
-    """
-    as_json = wants_json(format)
-    if len(args) != 2:
-        raise Failure("Error: expected the two arguments SRC DST", code=NONE_FOUND)
-    query: dict[str, str | list[str] | None] = {
-        "source": args[0],
-        "destination": args[1],
-        "path": path or None,
-        "method": method or None,
-        "header": list(header) or None,
-        "port": port or None,
-    }
-    with error_prefix("Error explaining the connection", code=NONE_FOUND):
-        answer = agent.get(EXPLAIN, query)
-        found = answer.decode(Explanation)
-    if as_json:
-        echo_data(to_json(answer.value()))
-        return 0 if found.allowed else 1
-    facts = [
-        ["Decision:", "Allowed" if found.allowed else "Denied"],
-        ["Reason:", found.reason],
-        *([["Not checked:", found.unseen]] if found.unseen else []),
-        ["Read at index:", str(found.index)],
-    ]
-    echo_block(columns(facts))
-    if found.considered:
-        head = ["Precedence", "Source", "Action", "Destination", "Outcome"]
-        rows = [
-            [
-                str(one.rule.precedence),
-                one.rule.source,
-                one.rule.decision,
-                one.rule.destination,
-                one.outcome,
-            ]
-            for one in found.considered
-        ]
-        echo("")
-        echo_block(columns([head, *rows]))
-    return 0 if found.allowed else 1
-
-
-@intention.command(
     "match",
     usage="[options] NAME",
     max_args=1,
@@ -419,12 +306,9 @@ def delete(agent: HTTPClient, args: tuple[str, ...]) -> None:
         raise Failure("Error: expected the arguments SRC DST, or an intention's ID")
     if len(args) == 2:
         found = _look_up(agent, *args)
-        with error_prefix("Error"), warning_of_denials(agent, found.destination_name):
+        with error_prefix("Error"):
             remove(agent, found)
     else:
-        with (
-            error_prefix("Error reading the intention"),
-            warning_of_denials(agent, intention_id=args[0]),
-        ):
-            agent.delete(f"{INTENTIONS}/{args[0]}")
+        with error_prefix("Error reading the intention"):
+            remove_by_id(agent, args[0])
     echo("Intention deleted.")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from lictor.cli.api.intention_plan import PLAN, Plan
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.documents import parse_entries
@@ -14,6 +13,9 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
+
+PLAN: Final = "/v1/lictor/intentions/plan"
+MAX_NOTES: Final = 20
 
 PARTIAL: Final = (
     "Warning: the draft concerns all services, but the token cannot read all their flows."
@@ -48,20 +50,27 @@ def plan(agent: HTTPClient, args: tuple[str, ...], since: str, format: str) -> i
 
     $ lictor intention plan api.hcl && lictor config write api.hcl
     """
+    # imported here, so that the other commands start faster
+    from lictor.connect.intentions import plan_text
+    from lictor.connect.intentions.plan import Plan
+
     as_json = wants_json(format)
     if len(args) != 1:
         raise Failure("Error: expected one argument, the FILE with the draft")
     with error_prefix("Error planning intentions"):
         answer = agent.post(PLAN, {"since": since or None}, body=_draft(args[0]))
         found = answer.decode(Plan)
-    found.warn_of_unseen()
+    for why in found.unseen:
+        echo(f"Warning: the plan may miss calls: {why}", err=True)
+    for name in found.unknown_added[:MAX_NOTES]:
+        echo(f"Note: {plan_text.unknown_name(name)}", err=True)
     if answer.is_filtered and not found.unseen:
         echo(PARTIAL, err=True)
     if as_json:
         echo_data(to_json(answer.value()))
-        return BREAKS if found.breaks else 0
-    echo(*found.lines)
-    return BREAKS if found.breaks else 0
+    else:
+        echo(*plan_text.plan_lines(found))
+    return BREAKS if any(map(plan_text.breaks, (*found.changes, *found.declared))) else 0
 
 
 def _draft(path: str) -> list[Any]:

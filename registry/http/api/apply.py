@@ -1,20 +1,27 @@
-"""``/v1/lictor/apply``: the reads and the dry run behind ``lictor plan`` and ``apply``."""
+"""``/v1/lictor/apply``: the inventories of ``lictor apply``, and the dry run of its writes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from lictor import phrases
+from lictor.connect.discovery.config_entries import GLOBAL
+from lictor.connect.intentions.plan import Plan
 from lictor.error_codes import ErrorCode
 from lictor.raft.config import RaftConfig
+from lictor.registry.backend.interface import Backend
 from lictor.registry.compat.encoding import pack
+from lictor.registry.config_entries.kinds import KINDS
+from lictor.registry.config_entries.problems import Misnamed
 from lictor.registry.config_entries.validation import kind_of, read_new_entry
 from lictor.registry.errors import InvalidRequest, Refused, TooLarge
-from lictor.registry.http.routing.options import check_datacenter
+from lictor.registry.http.routing.datacenter import select_datacenter
+from lictor.registry.http.routing.options import UnknownDatacenter, check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
-from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.input_limits import KIB
 from lictor.registry.model.apply import (
@@ -22,6 +29,7 @@ from lictor.registry.model.apply import (
     DryRun,
     EntryWrite,
     ItemClaims,
+    NewDeadEnd,
     WriteProblem,
     WriteStep,
     entry_write,
@@ -29,16 +37,29 @@ from lictor.registry.model.apply import (
 from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.operator.federation import ReadReplication, Replication
 from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.model.records import Record
+from lictor.registry.review.draft import PROXY_DEFAULTS, Changes, changes_of
+from lictor.remarks import Remark
 
 from .kv import validate_key
 from .mesh.config import as_entry
+from .mesh.review import Review
 
 MAX_ENTRY_BYTES: Final = RaftConfig().max_entry_bytes - KIB
 """Of a command, which shares its log entry with its origin."""
 
-route = RouteTable("lictor", since="lictor", forward="all", namespaced=False, read_only=True)
+SINCE: Final = "Check intentions against the flows of this duration; all if empty. Default: `1h`."
+
+route = RouteTable(
+    "lictor",
+    {"since": ("duration", SINCE)},
+    since="lictor",
+    forward="all",
+    namespaced=False,
+    read_only=True,
+)
 
 
 class ClaimsBody(Record, frozen=True, kw_only=True):
@@ -82,7 +103,7 @@ class DryRunBody(Record, frozen=True, kw_only=True):
 
 
 class DryRunResponse(Record, frozen=True, kw_only=True):
-    """The order of the entries, the writes that would fail, and this agent's transaction limit."""
+    """The order of the entries, the writes that would fail, and what the writes would cause."""
 
     steps: tuple[WriteStep, ...]
     """The order in which to write the config entries."""
@@ -90,6 +111,22 @@ class DryRunResponse(Record, frozen=True, kw_only=True):
     """The writes that would fail."""
     max_txn_bytes: int
     """The largest transaction that this agent accepts."""
+    remarks: tuple[Remark, ...]
+    """All that the dry run has found, with a refusal for each of ``Problems``."""
+    dead_ends: tuple[NewDeadEnd, ...]
+    """The figures behind the remarks on traffic that would find no healthy instance."""
+    traffic: Plan | None
+    """The calls that the new intentions would deny or allow; null if no intentions change, or if
+    the traffic could not be read.
+    """
+
+
+class _Writes(NamedTuple):
+    """The body of a dry run, as this agent has validated it."""
+
+    question: TryWrites
+    changes: Changes
+    problems: list[WriteProblem]
 
 
 @route("POST", "/v1/lictor/apply/claims", acl="key:read", body=ClaimsBody)
@@ -106,35 +143,100 @@ async def find_claims(request: Request) -> Reply[ClaimsResponse]:
     )
 
 
-@route("POST", "/v1/lictor/apply/dry-run", acl="key:read", body=DryRunBody)
+@route(
+    "POST",
+    "/v1/lictor/apply/dry-run",
+    acl="key:read",
+    forward="none",  # the handler needs the servers of this datacenter too, as the primary's
+    query=("dc", "since"),
+    body=DryRunBody,
+)
 async def try_writes(request: Request) -> Reply[DryRunResponse]:
-    """Dry run: order writes of config entries and keys, and list those that would fail."""
-    check_datacenter(request.query, request.config.datacenter)
-    question, problems = await request.offload(_question, request, request.server.format_version)
-    found: DryRun = (await request.server.read(question)).value
-    return Reply.of(
-        DryRunResponse(
-            steps=found.steps,
-            problems=(*problems, *found.problems),
-            max_txn_bytes=request.config.txn_max_req_len,
-        )
+    """Dry run: order writes of config entries and keys, and list what they would fail or cause."""
+    local = request.context
+    select_datacenter(request, request.query.get("dc") or request.query.get("datacenter"))
+    question, changes, problems = await request.offload(
+        _writes, request, request.server.format_version
     )
+    primary = await _primary(request, local) if changes else request.server
+    found = await _try(question, entries_at=primary, keys_at=request.server)
+    problems += found.problems
+    remarks = [Remark(level="refusal", text=each.error, item=each.id) for each in problems]
+    dead_ends: Sequence[NewDeadEnd] = ()
+    traffic = None
+    # a token that only reads can preview the writes of another
+    if changes and all(each.denied or each.id.startswith(f"{KV}/") for each in problems):
+        await request.resolve_token(request.secret)
+        review = Review(request, primary, changes)
+        remarks += await review.remarks()
+        dead_ends, traffic = review.dead_ends, review.traffic
+    response = DryRunResponse(
+        steps=found.steps,
+        problems=tuple(problems),
+        max_txn_bytes=request.config.txn_max_req_len,
+        remarks=tuple(remarks),
+        dead_ends=tuple(dead_ends),
+        traffic=traffic,
+    )
+    return Reply.of(response)
 
 
-def _question(request: Request, format_version: int) -> tuple[TryWrites, list[WriteProblem]]:
-    """What to ask the servers, and the writes that this agent would refuse."""
+async def _primary(request: Request, local: ServerContext) -> Backend:
+    """The servers that write the config entries of the request's datacenter.
+
+    Raises:
+        UnknownDatacenter: there is no path to them.
+    """
+    name = local.config.current_primary
+    if request.context.is_remote:
+        there: Replication = await request.server.with_token("").operate(ReadReplication())
+        name = there.primary_datacenter
+    if name in {"", request.config.datacenter}:
+        return request.server
+    if name == local.config.datacenter:
+        return local.server
+    if (primary := local.server.for_datacenter(name)) is None:
+        raise UnknownDatacenter(phrases.NO_PATH)
+    return primary
+
+
+async def _try(question: TryWrites, *, entries_at: Backend, keys_at: Backend) -> DryRun:
+    if entries_at is keys_at or not question.keys:
+        found: DryRun = (await entries_at.read(question)).value
+        return found
+    entries: DryRun = (await entries_at.read(TryWrites(question.entries))).value
+    keys: DryRun = (await keys_at.read(TryWrites("", question.keys))).value
+    return DryRun(steps=entries.steps, problems=(*entries.problems, *keys.problems))
+
+
+def _writes(request: Request, format_version: int) -> _Writes:
     body = request.decode(DryRunBody)
     problems = list(_key_problems(request, body.keys))
-    writes: list[EntryWrite] = [DeleteConfigEntry(*id_.partition("/")[::2]) for id_ in body.delete]
-    for document in body.entries:
-        kind, rest = kind_of(document)
+    writes: list[EntryWrite] = []
+    for id_ in body.delete:
         try:
+            writes.append(_deletion(*id_.partition("/")[::2]))
+        except (InvalidRequest, Refused) as error:
+            problems.append(WriteProblem(id=id_.lower(), error=str(error)))
+    for document in body.entries:
+        kind = ""
+        try:
+            kind, rest = kind_of(document)
             writes.append(_write(kind, rest, format_version))
         except (InvalidRequest, Refused, TooLarge) as error:
-            id_ = f"{kind}/{rest.get('Name', rest.get('name', ''))}".lower()
+            id_ = f"{kind}/{document.get('Name', document.get('name', ''))}".lower()
             problems.append(WriteProblem(id=id_, error=str(error)))
     keys = tuple(each.key for each in body.keys)
-    return TryWrites(msgspec.json.encode(writes).decode(), keys), problems
+    question = TryWrites(msgspec.json.encode(writes).decode(), keys)
+    return _Writes(question, changes_of(writes), problems)
+
+
+def _deletion(kind: str, name: str) -> EntryWrite:
+    if kind not in KINDS:
+        raise InvalidRequest(f"{phrases.UNKNOWN_ENTRY_KIND}: {kind}")
+    if kind == PROXY_DEFAULTS and name.lower() != GLOBAL:
+        raise Misnamed(kind, GLOBAL)
+    return DeleteConfigEntry(kind, name)
 
 
 def _write(kind: str, document: dict[str, Any], format_version: int) -> EntryWrite:

@@ -10,8 +10,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.connect.intentions.match import WILDCARD
 from lictor.connect.intentions.plan import (
-    Change,
-    DeclaredChange,
+    Plan,
     changes,
     declared_changes,
     merge_flows,
@@ -33,10 +32,11 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.questions.mesh import ListIntentions
-from lictor.registry.model.records import Record, ServiceIntentions
+from lictor.registry.model.records import ServiceIntentions
+from lictor.registry.queries.answer import Answer
 
 from .responses import intentions
-from .usage import SINCE, Usage, read_usage
+from .usage import SINCE, Usage, read_usage, since_of
 
 MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.maximum
 MAX_UNKNOWN: Final = 100
@@ -49,25 +49,6 @@ route = RouteTable(
         "delete": ("string", "A destination whose entry the draft deletes; may be repeated."),
     },
 )
-
-
-class Plan(Record, frozen=True, kw_only=True):
-    """The result of a dry run."""
-
-    index: int
-    """The index at which the current intentions were read."""
-    judged: int
-    """The number of flows that the draft concerns."""
-    changes: tuple[Change, ...]
-    """The flows whose verdict would change, most severe first."""
-    declared: tuple[DeclaredChange, ...] = ()
-    """The upstreams and gateways' routes whose verdict would change, with or without traffic."""
-    unseen: tuple[str, ...] = ()
-    """Why calls may be missing from the plan."""
-    unknown_added: tuple[str, ...] = ()
-    """The names that match no known service, in the intentions that the draft adds or changes."""
-    unknown_removed: tuple[str, ...] = ()
-    """The unknown names in the intentions that the draft removes or changes."""
 
 
 @route(
@@ -85,18 +66,29 @@ class Plan(Record, frozen=True, kw_only=True):
 async def plan_intentions(request: Request) -> Reply[Plan]:
     """Dry run: list the flows and declared calls that the given entries would deny or allow."""
     check_datacenter(request.query, request.config.datacenter)
-    mode = request.read_options.mode
-    answer = await request.server.read(ListIntentions(), mode=mode)
-    current: list[ServiceIntentions] = answer.value
+    answer = await request.server.read(ListIntentions(), mode=request.read_options.mode)
     drafted = await request.offload(_drafted, request)
     for entry in drafted.values():
         request.require("intentions", entry.name, "read")
-    usage, default = await read_usage(request), await request.context.default_allow()
-    plan = await request.offload(
-        _plan, usage, current, drafted, request.authorizer, index=answer.index, default=default
-    )
+    plan = await plan_of(request, answer, drafted, since=since_of(request))
     is_partial = WILDCARD in drafted and not request.authorizer.allows_all("intentions", "", "read")
     return Reply.of(plan, headers=FILTERED if is_partial else {})
+
+
+async def plan_of(
+    request: Request, stored: Answer, drafted: Mapping[str, ServiceIntentions], *, since: int
+) -> Plan:
+    """The plan of ``drafted``, by destination in lower case, against all ``stored`` intentions."""
+    usage, default = await read_usage(request, since), await request.context.default_allow()
+    acl = request.authorizer
+    return await request.offload(
+        lambda: _plan(usage, stored.value, drafted, acl, index=stored.index, default=default)
+    )
+
+
+def no_intentions(destination: str) -> ServiceIntentions:
+    """The draft that deletes the entry of ``destination``."""
+    return ServiceIntentions(name=destination, sources=(), create_index=0, modify_index=0)
 
 
 def _plan(
@@ -189,10 +181,7 @@ def _drafted(request: Request) -> dict[str, ServiceIntentions]:
         StatusError: 400, they cannot be decoded.
         Refused: they are invalid.
     """
-    found = {
-        name.lower(): ServiceIntentions(name=name, sources=(), create_index=0, modify_index=0)
-        for name in request.query.all("delete")
-    }
+    found = {name.lower(): no_intentions(name) for name in request.query.all("delete")}
     with decoding_entries():
         body = json_decode.decode_any(request.body)
         documents: list[Any] = body if isinstance(body, list) else [body]

@@ -153,14 +153,14 @@ class Usage:
         return sorted(found)
 
 
-async def read_usage(request: Request) -> Usage:
-    """The calls within ``?since``."""
+async def read_usage(request: Request, since: int | None = None) -> Usage:
+    """The calls after the Unix time ``since``, or else within ``?since``."""
     server, mode, acl = request.server, request.read_options.mode, request.authorizer
     clock = request.context.runtime.clock
     usage = Usage(
         datacenter=request.config.datacenter,
         now=int(clock.wall()),
-        since=_since(request),
+        since=since_of(request) if since is None else since,
         recorded=(await server.read(ListFlows(), mode=mode)).value,
         instances=(await server.read(DumpServices(), mode=mode)).value,
         entries=(await server.read(ListConfigEntries(""), mode=mode)).value,
@@ -188,7 +188,7 @@ async def read_usage(request: Request) -> Usage:
     return usage
 
 
-def _since(request: Request) -> int:
+def since_of(request: Request) -> int:
     """The start of ``?since``, in seconds since the Unix epoch; 0 for all flows."""
     text = request.query.get("since")
     if not text:

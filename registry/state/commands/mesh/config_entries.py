@@ -109,7 +109,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         and isinstance(old, ServiceDefaults)
         and not command.restores
     ):
-        entry = _with_same_protocol(entry, old)
+        entry = with_same_protocol(entry, old)
     if not command.as_written:
         entry = _as_before(entry, old)
     if old is not None and verbatim_of(old) and not command.exact:  # as an old log compares
@@ -126,7 +126,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     return True
 
 
-def _with_same_protocol(entry: ServiceDefaults, old: ServiceDefaults) -> ServiceDefaults:
+def with_same_protocol(entry: ServiceDefaults, old: ServiceDefaults) -> ServiceDefaults:
     """If both omit the protocol, it keeps its meaning: writing an entry again changes nothing."""
     if entry.protocol or old.protocol:
         return entry
