@@ -23,6 +23,9 @@ RETRY_INTERVAL: Final = 0.1
 class Registry(LocalReader, Datacenters, Protocol):
     """What DNS needs of the registry."""
 
+    def with_token(self, secret: str) -> Registry:
+        """The same registry, read with the token ``secret``."""
+
 
 CACHEABLE: Final = frozenset({ServiceHealth, ReadNode, ExecuteQuery, ReadVirtualAddress})
 """The reads to which ``use_cache`` applies."""

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeAlias
 
 import structlog
 
+from lictor.registry.acl.dns_access import DNSAccess
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.dns_explanation import DNSExplanation
 from lictor.registry.model.questions.base import Question
@@ -25,7 +27,8 @@ from .codec import wire
 from .codec.records import AAAA, CNAME, PTR, A, Record
 from .context import Context
 from .errors import NeedsFetch
-from .explanation import Evidence, explain
+from .explain.explainer import Explainer
+from .explain.report import Evidence, explain
 from .metrics import DNSMetrics
 from .options import DNSOptions
 from .recursors import Recursors
@@ -65,6 +68,9 @@ class Responder:
         self._recursors = recursors
         self._runtime = runtime
         self._source = DNSBackend(registry, runtime, options, cached)
+        self._explainer = partial(
+            Explainer, zone=zone, runtime=runtime, registry=registry, cached=cached
+        )
         self._metrics = metrics
         self._resolver = Resolver(
             zone, options, recurses=bool(recursors), budget=self._runtime.caches
@@ -149,22 +155,32 @@ class Responder:
         self._metrics.resolved[wire.SERVFAIL] += 1
         return self._encode(query, Reply(rcode=wire.SERVFAIL, authoritative=False), tcp=False)[0]
 
-    async def explain(self, packet: bytes, *, tcp: bool) -> DNSExplanation:
-        """Explain how the query ``packet`` would be answered now. Recursors are not contacted."""
+    async def explain(
+        self, packet: bytes, *, tcp: bool, access: DNSAccess | None = None, diagnose: bool = True
+    ) -> DNSExplanation:
+        """Explain how the query ``packet`` would be answered now. Recursors are not contacted.
+
+        Raises:
+            PermissionDenied: the caller in ``access`` may not read what the name is about.
+        """
         query = wire.parse_query(packet)
         assert isinstance(query, wire.Query), "the caller builds a valid query"
+        explainer = self._explainer(query, access, options=self._options)
+        await explainer.visibility.require_subject()
         trace = RecordingTrace()
         order = Shuffler(self._runtime.rng).order
         async_query = AsyncQuery(
-            self._resolver, self._source, self._recursors, self._runtime.clock, chases=False
+            self._resolver, explainer.source, self._recursors, self._runtime.clock, chases=False
         )
         try:
             reply = await async_query.reply(query, order=order, enough=NO_LIMIT, trace=trace)
         except RegistryError as error:
             reply = _failed(error)
-        answers = tuple(reply.answers)
+        answers, unseen = tuple(reply.answers), explainer.visibility.remark()
+        cause = await explainer.cause(reply, trace) if diagnose else None
         if self._recursors and (reply.outside or reply.missing):
             trace.note("out-of-zone names are forwarded to the recursors")
+            unseen = unseen or "the recursors were not asked"
         encoded, _ = self._encode(query, reply, tcp=tcp)
         return explain(
             Evidence(
@@ -176,6 +192,8 @@ class Responder:
                 truncated=bool(int.from_bytes(encoded[2:4]) & wire.TC),
                 size=len(encoded),
                 max_size=wire.MAX_MESSAGE if tcp else udp_size(query),
+                cause=cause,
+                unseen=unseen,
             )
         )
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from lictor.registry.model.maintenance.record import is_maintenance
 from lictor.registry.model.prepared_query import QueryService
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.handlers.catalog_rows import missing_tags
@@ -23,7 +24,9 @@ def healthy(
         for instance in instances:
             check = excluding_check(instance, only_passing=only_passing)
             if check is not None:
-                trace.omit(instance, f"check {check.check_id} is {check.status}")
+                reason = f"check {check.check_id} is {check.status}"
+                is_maintained = any(map(is_maintenance, instance.checks))
+                trace.omit(instance, "is in maintenance" if is_maintained else reason)
     return answerable(instances, only_passing=only_passing)
 
 

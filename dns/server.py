@@ -9,6 +9,7 @@ from typing import Any, Final, cast, override
 
 import structlog
 
+from lictor.registry.acl.dns_access import DNSAccess
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.model.dns_explanation import DNSExplanation
 from lictor.runtime.interfaces import Listener, Runtime
@@ -151,18 +152,30 @@ class DNSServer:
         """Clear the response caches, because the identity that reads the registry changed."""
         self._responder.forget()
 
-    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> DNSExplanation:
+    async def explain(
+        self,
+        name: str,
+        qtype: str,
+        *,
+        tcp: bool,
+        size: int,
+        access: DNSAccess | None = None,
+        diagnose: bool = True,
+    ) -> DNSExplanation:
         """Explain the answer to a question; ``size`` is its EDNS size in bytes, 0 for no EDNS.
 
         Raises:
             InvalidRequest: the name or type is invalid.
+            PermissionDenied: the caller in ``access`` may not read what the name is about.
         """
         try:
             opt = opt_record(EDNS(size, None)) if size else b""
             packet = build_query(0, from_text(name), parse_type(qtype), opt=opt)
-        except (BadName, ValueError) as error:
+        except BadName as error:
+            raise InvalidRequest(f"no DNS query can carry this name: {error}") from error
+        except ValueError as error:
             raise InvalidRequest(str(error)) from error
-        return await self._responder.explain(packet, tcp=tcp)
+        return await self._responder.explain(packet, tcp=tcp, access=access, diagnose=diagnose)
 
     async def close(self) -> None:
         """Stop listening, and drop connections and pending queries."""

@@ -133,6 +133,15 @@ def parse(labels: Labels, qtype: int, zone: Zone) -> Lookup:
     return _empty(inner, NO_KIND) if inner else ZoneLookup()
 
 
+def subject_length(labels: Labels, zone: Zone) -> int:
+    """How many of ``labels`` :func:`parse` takes for the subject; 0 outside the zone."""
+    domain = domain_of(labels, zone)
+    for at in reversed(range(len(labels) - len(domain) if domain else 0)):
+        if labels[at] in KINDS or labels[at].startswith("_"):
+            return at + (labels[at] not in KINDS)
+    return 0
+
+
 def domain_of(labels: Labels, zone: Zone) -> Labels:
     """The domain of ``zone`` that contains ``labels``, the longer if both do; else empty."""
     one, other = zone.domain, zone.alt_domain

@@ -48,8 +48,9 @@ def explain(agent: HTTPClient, args: tuple[str, ...], tcp: bool, bufsize: int, f
     """Prints the agent's response to a DNS query, and the reasons for it.
 
     Lists every instance considered, and whether it is in the answer or why it is
-    left out. TYPE defaults to A. Exits 0 if the response has answer records, 1 if
-    it has none, and 2 on an error.
+    left out. Without an answer, it names the cause and its fix. It shows only what
+    the token may read. TYPE defaults to A. Exits 0 if the response has answer
+    records, 1 if it has none, and 2 on an error.
 
     $ lictor dns explain web.service.consul
     $ lictor dns explain -bufsize=1232 web.service.consul SRV
@@ -105,13 +106,18 @@ def _summary(found: DNSExplanation) -> list[list[str]]:
     ]
     if found.reason:
         rows.append(["Because:", found.reason])
+    if found.fix:
+        rows.append(["Fix:", found.fix])
+    if found.unseen:
+        rows.append(["Not checked:", found.unseen])
     if found.considered:
         rows.append(["Instances:", f"{chosen} of {len(found.considered)} answered"])
     if found.ttl is not None:
         rows.append(["TTL:", f"{found.ttl} s: {found.ttl_rule}"])
     cut = ", TC is set: the client retries over TCP" if found.truncated else ""
     rows.append(["Size:", f"{found.size} of at most {found.max_size} bytes{cut}"])
-    rows.append(["Read at index:", str(found.index)])
+    if not found.unseen:
+        rows.append(["Read at index:", str(found.index)])
     return rows
 
 

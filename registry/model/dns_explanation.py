@@ -2,9 +2,39 @@
 
 from __future__ import annotations
 
+from typing import Literal, TypeAlias
+
 import msgspec
 
 from lictor.connect.records import Record  # not .records, which would slow the CLI's start
+
+CauseCode: TypeAlias = Literal[
+    "",
+    "critical-check",
+    "datacenter",
+    "dns-token-denied",
+    "dns-token-missing",
+    "dns-token-unknown",
+    "domain",
+    "maintenance",
+    "name-form",
+    "no-ingress",
+    "no-sidecar",
+    "no-virtual-address",
+    "not-visible",
+    "only-passing",
+    "port",
+    "query-filter",
+    "query-token",
+    "read-failed",
+    "record-type",
+    "tag",
+    "unknown-address",
+    "unknown-node",
+    "unknown-query",
+    "unknown-service",
+    "unusable-name",
+]
 
 
 class ConsideredInstance(Record, frozen=True, kw_only=True):
@@ -47,6 +77,12 @@ class DNSExplanation(Record, frozen=True, kw_only=True):
     """The response code, such as ``NOERROR`` or ``NXDOMAIN``."""
     reason: str
     """Why the reply has that code, in words."""
+    cause: CauseCode = ""
+    """The kind of that reason, if the reply has no answer and its cause was found."""
+    fix: str = ""
+    """What to do about the cause."""
+    unseen: str = ""
+    """Why a real query may get another reply, such as records that the caller may not read."""
     notes: tuple[str, ...]
     """Other decisions of the resolver."""
     ttl: int | None = msgspec.field(name="TTL")
@@ -60,7 +96,7 @@ class DNSExplanation(Record, frozen=True, kw_only=True):
     truncated: bool
     """Whether TC is set, so that the client retries over TCP."""
     index: int
-    """The highest index of the state that was read."""
+    """The highest index of the state that was read; 0 with ``Unseen``."""
     considered: tuple[ConsideredInstance, ...]
     """The instances that were looked at, also those that were left out."""
     answers: tuple[str, ...]

@@ -103,38 +103,38 @@ async def test_the_explained_answer_is_the_served_answer():
 
 
 @pytest.mark.parametrize(
-    ("name", "kind", "lookup", "rcode", "reason"),
+    ("name", "kind", "lookup", "rcode", "cause"),
     [
         ("v2.api.service.dc1.consul", "Service",
          {"Name": "api", "Tag": "v2", "Datacenter": "dc1"}, "NOERROR", ""),
         ("nobody.service.consul", "Service", {"Name": "nobody"}, "NXDOMAIN",
-         "no service of this name has instances"),
+         "unknown-service"),
         ("us.api.service.consul", "Service", {"Name": "api", "Tag": "us"}, "NXDOMAIN",
-         "no instance of the service has the tags"),
+         "tag"),
         ("critsvc.service.consul", "Service", {"Name": "critsvc"}, "NXDOMAIN",
-         "no instance is left to answer with"),
+         "critical-check"),
         ("api.ingress.consul", "Ingress", {"Name": "api"}, "NXDOMAIN",
-         "no ingress gateway exposes the service"),
+         "no-ingress"),
         ("api.service.dc9.consul", "Service", {"Name": "api", "Datacenter": "dc9"}, "NXDOMAIN",
-         'no route to datacenter "dc9"'),
+         "datacenter"),
         ("nobody.node.consul", "Node", {"Name": "nobody"}, "NXDOMAIN",
-         'there is no node "nobody"'),
+         "unknown-node"),
         ("nobody.query.consul", "Query", {"Name": "nobody"}, "NXDOMAIN",
-         'there is no prepared query "nobody"'),
+         "unknown-query"),
         ("a.api.consul", "NoSuchName", {"Reason": "the name has no kind label, such as service"},
-         "NXDOMAIN", "the name has no kind label, such as service"),
-        ("example.com", "OutOfZone", {}, "REFUSED", "the name is outside the zone"),
+         "NXDOMAIN", "name-form"),
+        ("example.com", "OutOfZone", {}, "REFUSED", "domain"),
         ("9.9.0.10.in-addr.arpa", "Reverse", {"Address": "10.0.9.9"}, "NXDOMAIN",
-         "no node and no service has the address"),
+         "unknown-address"),
         ("0a000001.addr.consul", "Addr", {"Address": "10.0.0.1"}, "NOERROR", ""),
     ],
 )  # fmt: skip
 async def test_the_lookup_and_the_reason_for_an_empty_answer_are_explained(
-    name, kind, lookup, rcode, reason
+    name, kind, lookup, rcode, cause
 ):
     found = await explained(world(), name)
     assert (found.kind, found.lookup) == (kind, lookup)
-    assert (found.rcode, found.reason) == (rcode, reason)
+    assert (found.rcode, found.cause) == (rcode, cause)
 
 
 @pytest.mark.parametrize("edns", [None, 1232])
@@ -216,7 +216,8 @@ async def test_a_missing_leader_is_explained():
         await asyncio.sleep(0)
         one.runtime.clock.advance(0.2)
     found = await asyncio.wait_for(asking, 1)
-    assert (found.rcode, found.reason) == ("SERVFAIL", "No cluster leader")
+    assert (found.rcode, found.cause) == ("SERVFAIL", "read-failed")
+    assert "No cluster leader" in found.reason
 
 
 # -- records as text --------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import field
 
+from lictor.registry.acl.dns_access import DNSAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.model.dns_explanation import DNSExplanation
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
@@ -20,13 +21,24 @@ from .metrics_proxy import MetricsProxy
 class DNSExplainer(Protocol):
     """Explains how the DNS server resolves a name."""
 
-    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> DNSExplanation:
+    async def explain(
+        self,
+        name: str,
+        qtype: str,
+        *,
+        tcp: bool,
+        size: int,
+        access: DNSAccess | None,
+        diagnose: bool,
+    ) -> DNSExplanation:
         """The answer to a DNS question and the reasons for it.
 
-        ``size`` is the EDNS buffer size in bytes; 0 without EDNS.
+        ``size`` is the EDNS buffer size in bytes; 0 without EDNS. ``access`` is ``None`` without
+        ACLs. ``diagnose`` looks for the cause of a missing answer, which takes further reads.
 
         Raises:
             InvalidRequest: the name or the type is invalid.
+            PermissionDenied: the caller may not read what the name is about.
         """
 
 

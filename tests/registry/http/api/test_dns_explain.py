@@ -37,6 +37,12 @@ async def test_a_name_is_explained(agent):
     assert found["Considered"][0]["Record"] == found["Answers"][0]
 
 
+async def test_the_search_for_a_cause_can_be_skipped(agent):
+    path = f"{PATH}?name=x.service.consul"
+    assert json.loads((await agent.get(path)).body)["Cause"] == "unknown-service"
+    assert "Cause" not in json.loads((await agent.get(f"{path}&diagnose=false")).body)
+
+
 @pytest.mark.parametrize(
     ("parameters", "size"), [("&bufsize=1232", 1232), ("&transport=tcp&bufsize=9", 65535)]
 )

@@ -6,16 +6,17 @@ from collections.abc import Sequence
 
 import msgspec
 
+from lictor.dns.codec.presentation import name_text, record_text, type_name
+from lictor.dns.codec.records import Record
+from lictor.dns.codec.wire import Query
+from lictor.dns.instances import node_address, service_address
+from lictor.dns.reply import Cut, Reply
+from lictor.dns.trace import RecordingTrace
 from lictor.registry.model.dns_explanation import ConsideredInstance, DNSExplanation
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.handlers.catalog import worst
 
-from .codec.presentation import name_text, record_text, type_name
-from .codec.records import Record
-from .codec.wire import Query
-from .instances import node_address, service_address
-from .reply import Cut, Reply
-from .trace import RecordingTrace
+from .causes import Cause
 
 RCODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 
@@ -33,12 +34,16 @@ class Evidence(msgspec.Struct, frozen=True):
     truncated: bool
     size: int
     max_size: int
+    cause: Cause | None
+    unseen: str
+    """Why a real query may get another reply."""
 
 
 def explain(evidence: Evidence) -> DNSExplanation:
     """Build the explanation from ``evidence``."""
     trace, reply, query = evidence.trace, evidence.reply, evidence.query
-    lookup, ttl = trace.lookup, trace.ttl
+    lookup, ttl, cause = trace.lookup, trace.ttl, evidence.cause
+    read = () if evidence.unseen else reply.depends_on  # an index shows changes of hidden records
     parts = msgspec.structs.asdict(lookup) if lookup is not None else {}
     return DNSExplanation(
         name=name_text(query.name),
@@ -47,14 +52,17 @@ def explain(evidence: Evidence) -> DNSExplanation:
         kind=type(lookup).__name__.removesuffix("Lookup"),
         lookup={name.capitalize(): str(value) for name, value in parts.items() if value},
         rcode=RCODES[reply.rcode],
-        reason=reply.reason,
+        reason=cause.reason if cause else reply.reason,
+        cause=cause.code if cause else "",
+        fix=cause.fix if cause else "",
+        unseen=evidence.unseen,
         notes=tuple(trace.notes),
         ttl=ttl.seconds if ttl is not None else None,
         ttl_rule=ttl.rule if ttl is not None else "",
         size=evidence.size,
         max_size=evidence.max_size,
         truncated=evidence.truncated,
-        index=max((answer.index for answer in reply.depends_on), default=0),
+        index=max((answer.index for answer in read), default=0),
         considered=(*_given(evidence), *_left_out(evidence)),
         answers=tuple(map(record_text, reply.answers)),
         authority=tuple(map(record_text, reply.authority)),
