@@ -1,10 +1,13 @@
 /** Starts the UI, and shows the view for the address. */
 
-import { askToDiscard, hasUnsaved } from "./components/form.js";
+import { askToDiscard, hasUnsaved, toast } from "./components/form.js";
 import { frame } from "./components/frame.js";
 import { heading, linkButton } from "./components/page.js";
 import { state } from "./components/states.js";
+import { startHeartbeat } from "./core/heartbeat.js";
+import { followIdentity } from "./core/identity.js";
 import { here, interceptLinks, navigate, navigation, segments, to } from "./core/location.js";
+import { session, settings } from "./core/session.js";
 import { aclList } from "./views/acl/lists.js";
 import { login, seesNothing } from "./views/acl/login.js";
 import { aclRecord } from "./views/acl/record.js";
@@ -103,6 +106,12 @@ function route() {
 
 navigation.addEventListener("navigate", route);
 interceptLinks(hasUnsaved, askToDiscard);
+startHeartbeat();
+if (settings.aclEnabled) followIdentity();
+session.addEventListener("elsewhere", () => {
+  toast("Another tab has logged in or out");
+  if (!hasUnsaved()) route();
+});
 
 // Without a leader the answer takes long. The page is shown meanwhile, and a late answer still leads to the login.
 const isAtLogin = () => segments()[1] === "login";

@@ -85,6 +85,7 @@ interface AuditRecord {
   Time: string;
   Accessor: string;
   TokenDescription?: string;
+  FormerDescriptions?: Record<string, string> | null;
   Address: string;
   Operation: string;
   Objects: string[];

@@ -1,10 +1,13 @@
 /** Small marks: badges, health, tags and times. A color always comes with an icon or a word. */
 
-import { h } from "../core/dom.js";
-import { fromNow, NONE, number, visible } from "../core/format.js";
+import { h, patch } from "../core/dom.js";
+import { exactTime, fromNow, NONE, number, visible, withFullStop, withoutPrefixes } from "../core/format.js";
 import { icon } from "./icons.js";
 
 /** @typedef {{passing: number, warning: number, critical: number}} Counts */
+
+/** Seconds between updates of the relative times. */
+const AGE_INTERVAL = 10;
 
 /** From worst to best. */
 export const STATUSES = /** @type {const} */ (["critical", "warning", "passing"]);
@@ -81,14 +84,29 @@ export function metadata(meta) {
 }
 
 /**
- * A moment relative to now, with the exact time as its tooltip.
+ * A moment relative to now, which ages by itself, and its exact time.
  * @param {string | number | Date} value
  */
 export function time(value) {
   const moment = new Date(value);
   if (!(moment.getTime() > 0)) return NONE;
-  return h("time", { datetime: moment.toISOString(), title: moment.toISOString() }, fromNow(moment));
+  return h(
+    "time",
+    { datetime: moment.toISOString(), title: moment.toISOString() },
+    h("span", { class: "age" }, fromNow(moment)),
+    " ",
+    h("span", { class: "exact" }, exactTime(moment)),
+  );
 }
+
+function updateAges() {
+  for (const element of document.querySelectorAll("time")) {
+    const age = element.querySelector(".age");
+    if (age) patch(age, fromNow(new Date(element.dateTime)));
+  }
+}
+setInterval(updateAges, AGE_INTERVAL * 1000);
+document.addEventListener("visibilitychange", updateAges);
 
 /** @param {Child} text */
 export const mono = (text) => h("span", { class: "mono" }, text);
@@ -101,6 +119,6 @@ export const address = (text) => h("span", { class: text.length > 48 ? "mono" : 
  * @param {string} text
  */
 export const sentence = (text) =>
-  visible(/[.!?…]$/.test(text) ? text : `${text}.`)
+  visible(withFullStop(withoutPrefixes(text)))
     .split(/(?<=^|[ (])`([^`]*)`(?=$|[ .,:;!?)])/)
     .map((part, index) => (index % 2 ? h("span", { class: "mono verbatim" }, part) : part));

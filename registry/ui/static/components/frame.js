@@ -1,14 +1,16 @@
 /** What surrounds every page: navigation, datacenter, account, theme, connection state and shortcuts. */
 
 import { read } from "../core/api.js";
+import { contact } from "../core/contact.js";
 import { h, patch, replace } from "../core/dom.js";
+import { exactTime } from "../core/format.js";
+import { identity } from "../core/identity.js";
 import { datacenter, navigate, segments, to } from "../core/location.js";
-import { settings, token } from "../core/session.js";
+import { settings } from "../core/session.js";
 import * as sources from "../core/sources.js";
-import { connection } from "../core/watch.js";
 import { askToDiscard, dialog, select } from "./form.js";
 import { icon } from "./icons.js";
-import { button, facts } from "./page.js";
+import { button, facts, link } from "./page.js";
 import { notice } from "./states.js";
 
 /** @type {Record<string, [path: import("./icons.js").IconName, text: string, shortcut: string][]>} */
@@ -67,15 +69,15 @@ export function frame() {
     h("div", { class: "toasts", role: "status" }),
   );
 
-  const lost =
-    "Disconnected: the agent does not respond. What you see may be out of date. Check that it is running; this page reconnects by itself.";
-  connection.addEventListener("lost", () => patch(banner, notice("bad", lost)));
-  connection.addEventListener("restored", () => patch(banner));
+  function showContact() {
+    document.body.classList.toggle("stale", contact.state !== "current");
+    patch(banner, outage());
+  }
+  contact.addEventListener("change", showContact);
+  identity.addEventListener("change", () => patch(account, accountLink()));
   listenForShortcuts();
 
   const datacenters = read(sources.datacenters);
-  /** @type {string | null} */
-  let shownToken = null;
 
   /** @param {Child} page */
   return function show(page) {
@@ -85,8 +87,7 @@ export function frame() {
     setMenu(false);
     brand.setAttribute("href", to(["services"]));
     datacenters.then((names) => replace(place, datacenterChoice(names)));
-    if (settings.aclEnabled && shownToken !== token()) showAccount(account);
-    shownToken = token();
+    showContact();
     scrollTo(0, 0);
     if (!first) main.querySelector("h1")?.focus({ preventScroll: true }); // so that a screen reader announces the page
   };
@@ -125,12 +126,45 @@ function datacenterChoice(known) {
   return menu;
 }
 
-/** @param {HTMLElement} element */
-async function showAccount(element) {
-  const own = token() ? await read(sources.ownToken) : null;
-  const name = own ? own.Description || own.AccessorID.slice(0, 8) : "Log in";
-  const href = to(["login"], {}, settings.datacenter);
-  replace(element, h("a", { href, class: "account", title: own && "Your token" }, icon("acls"), h("span", {}, name)));
+/** Why the page is not current; null if it is, or will be known in a moment. */
+function outage() {
+  const since = exactTime(new Date(contact.since));
+  if (contact.state === "lost") {
+    const fault = h("strong", {}, "Disconnected: the agent does not respond, so the cluster's state is unknown. ");
+    return notice("bad", fault, `Its last response was at ${since}. This page reconnects by itself.`);
+  }
+  if (contact.state !== "no-leader") return null;
+  return notice(
+    "bad",
+    h("strong", {}, `No leader: writes fail in ${datacenter()}, and what you see may be out of date. `),
+    `This page noticed it at ${since}. `,
+    ["See ", link("Servers", to(["servers"])), " and the ", link("doctor", to(["doctor"])), "."],
+  );
+}
+
+const ACCOUNTS = {
+  none: "Log in",
+  recovery: "Agent recovery token",
+  missing: "Token deleted or expired",
+  cached: "Token not confirmed",
+  refused: "Token not confirmed",
+  pending: "…",
+};
+
+function accountLink() {
+  const { current } = identity;
+  const isToken = current.kind === "token";
+  const name = isToken ? current.token.Description || current.token.AccessorID.slice(0, 8) : ACCOUNTS[current.kind];
+  return h(
+    "a",
+    {
+      href: to(["login"], {}, settings.datacenter),
+      class: "account",
+      title: (isToken || current.kind === "recovery") && "Your token",
+    },
+    icon("acls"),
+    h("span", { class: current.kind === "missing" && "text-bad" }, name),
+  );
 }
 
 function themeChoice() {

@@ -1,7 +1,10 @@
 /** Parts of a page that wait for the API, and those that follow it. */
 
 import { mayAccess } from "../core/api.js";
+import { contact } from "../core/contact.js";
 import { h, patch, replace } from "../core/dom.js";
+import { withFullStop } from "../core/format.js";
+import { identity } from "../core/identity.js";
 import { navigation } from "../core/location.js";
 import { watch } from "../core/watch.js";
 import { narrow } from "./diagram.js";
@@ -9,6 +12,9 @@ import { failure, loading, notice } from "./states.js";
 
 /** Dispatches `redraw` when something that views show besides their sources has arrived. */
 export const views = new EventTarget();
+for (const source of [contact, identity]) {
+  source.addEventListener("change", () => views.dispatchEvent(new Event("redraw")));
+}
 
 /**
  * An element that shows `render` of the sources' values, again whenever a value or the query changes.
@@ -29,11 +35,11 @@ export function live(signal, sources, render) {
     const error = errors[failed];
     const complete = !values.includes(undefined);
     // While the cluster is in trouble, the last data is worth more than an error alone.
-    const stale = error && complete && (error.status === 0 || error.status === 429 || error.status >= 500);
-    patch(
-      status,
-      stale && error.status > 0 && notice("warn", `This data may be out of date: ${error.message}. Retrying.`),
-    );
+    const stale = error && complete && (error.isUnanswered || error.status === 429 || error.status >= 500);
+    const hasBanner = contact.state === "lost" || contact.state === "no-leader";
+    const reason = stale && !hasBanner && withFullStop(error.message);
+    patch(status, reason && notice("warn", `This data may be out of date: ${reason} Retrying.`));
+    content.classList.toggle("stale", Boolean(stale));
     if (error && !stale) patch(content, failure(error, sources[failed].needs));
     else if (complete) patch(content, render(.../** @type {T} */ (values)));
   }
@@ -107,7 +113,7 @@ export function ifWritable(signal, [resource, name], ...actions) {
   const note = h("span", { class: "badge plain" }, `Read-only: needs ${resource}:write`);
   mayAccess("write", resource, name, signal).then(
     (allowed) => replace(element, allowed ? actions : note),
-    () => replace(element, actions), // unknown, so the write itself will tell
+    () => replace(element, actions), // unknown, so the write itself decides
   );
   return element;
 }

@@ -1,7 +1,10 @@
 /** What a page shows in place of data: loading, empty, denied and failed, each with the next step. */
 
 import { APIError, MISDIRECTED, UNREACHABLE } from "../core/api.js";
+import { contact } from "../core/contact.js";
 import { h } from "../core/dom.js";
+import { withFullStop } from "../core/format.js";
+import { identity } from "../core/identity.js";
 import { here, to } from "../core/location.js";
 import { settings, token } from "../core/session.js";
 import { icon } from "./icons.js";
@@ -19,7 +22,7 @@ export function state(title, advice, ...more) {
 }
 
 /**
- * Nothing is there, or the token sees nothing: the API does not tell which.
+ * Nothing is there, or the token sees nothing: the API does not reveal which.
  * @param {string} title
  * @param {Child} advice
  * @param {string} [command]
@@ -65,8 +68,17 @@ export function failure(error, needs) {
     return state("The agent does not respond", "Check that it is running, and that you can reach its HTTP port.");
   }
   if (error.status === MISDIRECTED) return state("The API is not reachable", `${error.message}.`);
-  if (error.code === "acl-not-found") {
-    return state("Token not found", "The token or record was deleted or has expired. ", loginLink("Log in"));
+  if (identity.current.kind === "recovery" && (error.isTokenMissing || error.isDenial)) {
+    const advice = "An agent's recovery token shows only the gossip members and the doctor.";
+    return state("Access denied", `${advice} This needs a token with ${needs}.`, loginLink("Use another token"));
+  }
+  if (error.isTokenMissing) {
+    const advice = "Your token was deleted, has expired, or is not valid in this datacenter.";
+    return state("Token not found", advice, loginLink("Log in"));
+  }
+  if (error.code === "acl-not-found") return state("Not found", "The record does not exist. It may have been deleted.");
+  if (error.isDenial && identity.current.kind === "refused" && contact.state === "no-leader") {
+    return state("Your token cannot be checked", "This agent does not know it, and reaches no leader that does.");
   }
   if (error.isDenial) {
     return state(
@@ -75,7 +87,7 @@ export function failure(error, needs) {
       loginLink(token() ? "Use another token" : "Log in"),
     );
   }
-  if (error.code === "no-leader") {
+  if (error.code === "no-leader" || error.code === "no-servers") {
     const advice = [
       "Start a majority of the servers, and check that they reach each other. See ",
       link("Servers", to(["servers"])),
@@ -89,7 +101,16 @@ export function failure(error, needs) {
       "Check its name, and that its servers have joined the WAN pool. Some pages are served only by its own agents.";
     return state("Datacenter not reachable", advice, home);
   }
-  return state(error.status === 404 ? "Not found" : "The request failed", `${error.message} (HTTP ${error.status})`);
+  return state(error.status === 404 ? "Not found" : "The request failed", `${inWords(error)} (HTTP ${error.status})`);
+}
+
+/**
+ * An error as a sentence. A message in lower case is not capitalized: it may begin with a name.
+ * @param {Error} error
+ */
+export function inWords(error) {
+  const isFragment = error instanceof APIError && /^\p{Ll}/u.test(error.message);
+  return withFullStop(isFragment ? `The agent reports: ${error.message}` : error.message);
 }
 
 /**
@@ -98,16 +119,20 @@ export function failure(error, needs) {
  */
 export function writeFailure(error) {
   if (!(error instanceof Error)) throw error;
-  if (error instanceof APIError && error.status === UNREACHABLE) {
-    return notice(
-      "bad",
-      "The agent did not respond, so the change may or may not have been made. Check before you try again.",
-    );
+  return notice("bad", error instanceof APIError ? whyNotWritten(error) : error.message);
+}
+
+/** @param {APIError} error */
+function whyNotWritten(error) {
+  if (error.isUncertain) {
+    const cause = error.isUnanswered ? "The agent did not respond" : `The request was interrupted (${error.message})`;
+    return `${cause}, so the change may or may not have been made. Check before you try again.`;
   }
-  const denied = error instanceof APIError && error.isDenial;
-  return notice(
-    "bad",
-    error.message,
-    denied && ". Your token may not make this change; log in with one that has write access.",
-  );
+  if (error.code === "no-leader")
+    return "The cluster has no leader, so nothing was changed. Try again when it has one.";
+  if (error.isTokenMissing && identity.current.kind === "missing") {
+    return "Your token was deleted or has expired, so nothing was changed. Log in again.";
+  }
+  const advice = error.isDenial ? " Your token may not make this change; log in with one that has write access." : "";
+  return inWords(error) + advice;
 }

@@ -1,10 +1,18 @@
 /** Requests to the agent's HTTP API. */
 
+import { contact, responded, unlessSilent } from "./contact.js";
+import { withoutPrefixes } from "./format.js";
 import { datacenter, encode, fitsInURL, queryString } from "./location.js";
 import { settings, token } from "./session.js";
 
 export const UNREACHABLE = 0;
 export const MISDIRECTED = 421;
+
+/** Seconds that a request waits while the agent responds to nothing at all. */
+const WRITE_SILENCE = 10;
+const READ_SILENCE = 30;
+
+const isWrite = (/** @type {string} */ method) => method === "PUT" || method === "DELETE";
 
 export class APIError extends Error {
   /**
@@ -13,9 +21,21 @@ export class APIError extends Error {
    * @param {string} [code] The agent's error code.
    */
   constructor(status, message, code = "") {
-    super(message);
+    super(withoutPrefixes(message));
     this.status = status;
     this.code = code;
+    /** Whether the request was a write that may have been applied all the same. */
+    this.isUncertain = false;
+  }
+
+  /** Whether the agent sent no response. A reverse proxy may have sent one, which has no code. */
+  get isUnanswered() {
+    return this.status === UNREACHABLE || (this.status > 500 && !this.code);
+  }
+
+  /** Whether the request's token does not exist, as opposed to a record that the request names. */
+  get isTokenMissing() {
+    return this.code === "acl-not-found" && this.status === 403 && !this.message.includes("does not exist");
   }
 
   /** Whether ACLs deny the request. */
@@ -70,19 +90,41 @@ function notTheAPI({ status }) {
  * @param {string} path
  * @param {Options} [options]
  */
-export async function send(method, path, { query, body, signal, consume, reviewed, secret = token() } = {}) {
+export async function send(method, path, options = {}) {
+  try {
+    return await unlessSilent(isWrite(method) ? WRITE_SILENCE : READ_SILENCE, (silent) =>
+      exchange(method, path, options, silent),
+    );
+  } catch (error) {
+    if (!(error instanceof APIError)) throw error;
+    if (error.isUnanswered) contact.dispatchEvent(new Event("doubt"));
+    const isInterrupted = error.isUnanswered || error.code === "unavailable";
+    error.isUncertain = isInterrupted && isWrite(method) && !options.query?.["dry-run"];
+    if (error.isUncertain) writes.dispatchEvent(new Event("write"));
+    throw error;
+  }
+}
+
+/**
+ * @param {string} method
+ * @param {string} path
+ * @param {Options} options
+ * @param {AbortSignal} silent Ends when the agent has been silent for too long.
+ */
+async function exchange(method, path, { query, body, signal, consume, reviewed, secret = token() }, silent) {
   if (!/^[ -~]*$/.test(secret)) throw new APIError(400, "A token consists of printable ASCII characters.");
   let response;
   let text;
   try {
     response = await fetch(urlOf(path, query), {
       method,
-      signal,
+      signal: signal ? AbortSignal.any([signal, silent]) : silent,
       headers: secret ? { "X-Consul-Token": secret } : {},
       body: body instanceof Uint8Array ? Uint8Array.from(body) : JSON.stringify(body),
       cache: "no-store",
       redirect: "error",
     });
+    if (!isPage(response) && (response.ok || response.headers.has("X-Lictor-Error"))) responded();
     text = await (consume && response.ok && !isPage(response) ? consume(response) : response.text());
   } catch (error) {
     if (signal?.aborted) throw error;
@@ -138,7 +180,7 @@ export function parseExact(text) {
  */
 export async function request(method, path, options) {
   const { text } = await send(method, path, options);
-  if (method === "PUT" || method === "DELETE") writes.dispatchEvent(new Event("write"));
+  if (isWrite(method)) writes.dispatchEvent(new Event("write"));
   return text ? parseExact(text) : null;
 }
 

@@ -1,7 +1,13 @@
 /** Conversions between bytes, base64 and text. */
 
 /** @param {string} base64 */
-export const fromBase64 = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+export function fromBase64(base64) {
+  try {
+    return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+  } catch (cause) {
+    throw new Error("The value is not base64.", { cause });
+  }
+}
 
 /** @param {Uint8Array} bytes */
 export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));

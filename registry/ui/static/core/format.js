@@ -8,6 +8,12 @@ export const naturally = new Intl.Collator("en", { numeric: true }).compare;
 const grouped = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const rough = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+const exact = new Intl.DateTimeFormat("en", {
+  year: "numeric",
+  month: "2-digit",
+  day: "2-digit",
+  timeZoneName: "short",
+});
 const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
 
 /** @type {[Intl.RelativeTimeFormatUnit, number][]} */
@@ -70,6 +76,15 @@ export function duration(seconds) {
 export const clock = (seconds) => new Date(seconds * 1000).toTimeString().slice(0, 8);
 
 /**
+ * The local date and time with its zone, as 2026-03-01 14:05:09 UTC.
+ * @param {Date} moment
+ */
+export function exactTime(moment) {
+  const part = Object.fromEntries(exact.formatToParts(moment).map(({ type, value }) => [type, value]));
+  return `${part.year}-${part.month}-${part.day} ${clock(moment.getTime() / 1000)} ${part.timeZoneName}`;
+}
+
+/**
  * "3 days ago", "in 2 hours".
  * @param {Date} moment
  */
@@ -109,6 +124,18 @@ export function abridge(text, length) {
   return characters.toSpliced(head, characters.length - length + 1, "…").join("");
 }
 
+/**
+ * A message of the API without the prefixes that only Consul's clients need. gRPC's `rpc error: code` stays.
+ * @param {string} message
+ */
+export const withoutPrefixes = (message) =>
+  message
+    .replace(/(?<=^|: )(rpc error making call: |rpc error: (?!code ))+/g, "")
+    .replace(/^Bad request: (Request decoding failed: )?/, "");
+
+/** @param {string} text */
+export const withFullStop = (text) => (/[.!?…]$/.test(text) ? text : `${text}.`);
+
 /** A caller's text, with escapes for the characters that are invisible or reorder their neighbors. */
 export const visible = (text = "") =>
   text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (char) => `\\u${char.codePointAt(0)?.toString(16).padStart(4, "0")}`);
@@ -120,7 +147,7 @@ export const visible = (text = "") =>
  */
 export const sameName = (one, other) => one.toLowerCase() === other.toLowerCase();
 
-/** @param {object} fields Those that no code here knows, so that none is left out. */
+/** @param {object} fields The fields that no code here knows, so that none is left out. */
 const others = (fields) =>
   Object.entries(fields).flatMap(([name, value]) =>
     value ? [value === true ? name : `${name} ${JSON.stringify(value)}`] : [],

@@ -4,22 +4,47 @@
  * A browser opens at most six HTTP/1.1 connections to a host, for all its windows together, and a
  * blocking query occupies one. So only the window that has the focus blocks, with at most three
  * queries. Further reads, and other visible windows, poll; a hidden tab reads once and then waits.
+ * While the agent is lost, no read starts and none blocks, so that the heartbeat finds a free connection.
  */
 
 import { APIError, parseExact, send, UNREACHABLE, urlOf, writes } from "./api.js";
-import { token } from "./session.js";
+import { contact } from "./contact.js";
+import { session, token } from "./session.js";
 
 const MAX_BLOCKING = 3;
 /** Seconds: between polls, at least between two blocking queries, and at most before a retry. */
 const POLL = 5;
 const MIN_INTERVAL = 0.5;
 const MAX_RETRY = 10;
+/** Seconds after which a read is given up although the agent responds to others: its connection may be dead. */
+const TIMEOUT = 65;
 
 let blocking = 0;
 
 /** @type {Map<string, {until: number, response: {text: string, index: string}}>} Of background sources. */
 const recent = new Map();
 writes.addEventListener("write", () => recent.clear());
+
+/**
+ * Ends when all that was read is in doubt: the agent was silent, a leader is back, or the token is another.
+ * That ends pauses and blocking queries. Other reads go on, or a slow agent would never finish one.
+ */
+let epoch = new AbortController();
+let lastState = contact.state;
+
+function readAgain() {
+  const past = epoch;
+  epoch = new AbortController();
+  recent.clear();
+  past.abort();
+}
+
+session.addEventListener("change", readAgain);
+contact.addEventListener("change", () => {
+  const isNews = ["lost", "unconfirmed"].includes(contact.state) || ["lost", "no-leader"].includes(lastState);
+  lastState = contact.state;
+  if (isNews) readAgain();
+});
 
 /**
  * Read without blocking. The next page reuses the response of a background source until its next poll is due.
@@ -38,22 +63,24 @@ async function poll({ path, query, load, background, poll: seconds = POLL }, sig
   return response;
 }
 
-/** Dispatches `lost` when the agent does not respond, and `restored` when it does. */
-export const connection = new EventTarget();
-
 /**
- * Wait for `seconds`, or until the user returns or writes. A hidden tab waits until it is shown.
+ * Wait for `seconds`, or until the user returns or writes, or `doubted` ends. It goes on while the tab is
+ * hidden or the agent is lost.
  * @param {number} seconds
  * @param {AbortSignal} signal
+ * @param {AbortSignal} doubted
  */
-async function pause(seconds, signal) {
+async function pause(seconds, signal, doubted) {
   if (signal.aborted) return;
+
   const over = new AbortController();
   let timer = 0;
   await new Promise((resolve) => {
-    const wake = () => document.hidden || resolve(null);
+    const wake = () => document.hidden || contact.state === "lost" || resolve(null);
     const options = { signal: over.signal };
-    timer = setTimeout(wake, seconds * 1000);
+    timer = setTimeout(wake, doubted.aborted ? 0 : seconds * 1000);
+    doubted.addEventListener("abort", wake, options);
+    contact.addEventListener("change", wake, options);
     signal.addEventListener("abort", resolve, options);
     addEventListener("focus", wake, options);
     document.addEventListener("visibilitychange", wake, options);
@@ -64,7 +91,7 @@ async function pause(seconds, signal) {
 }
 
 /**
- * A blocking query; null if the window lost the focus first.
+ * A blocking query; null if the window lost the focus first, or the epoch ended.
  * @param {Source<unknown>} source
  * @param {string} index
  * @param {AbortSignal} signal
@@ -72,6 +99,7 @@ async function pause(seconds, signal) {
 async function block(source, index, signal) {
   const left = new AbortController();
   addEventListener("blur", () => left.abort(), { signal: left.signal });
+  epoch.signal.addEventListener("abort", () => left.abort(), { signal: left.signal });
   blocking += 1;
   try {
     const query = { ...source.query, index, wait: "50s" }; // below the usual timeout of a reverse proxy
@@ -98,14 +126,24 @@ export async function watch(source, signal, onValue, onError) {
   let index = "";
   let shown = null;
   let failures = 0;
+
+  /** @param {APIError} error */
+  function fail(error) {
+    [index, shown] = ["", null];
+    onError(error);
+  }
+
+  const reportSilence = () => fail(new APIError(UNREACHABLE, "The agent did not respond."));
+  contact.addEventListener("change", () => contact.state === "lost" && reportSilence(), { signal });
+
   while (!signal.aborted) {
+    const [doubted, late] = [epoch.signal, AbortSignal.timeout(TIMEOUT * 1000)];
+    const until = AbortSignal.any([signal, late]);
     let wait = source.poll ?? POLL;
     try {
-      const response = index && mayBlock() ? await block(source, index, signal) : await poll(source, signal);
+      const response = index && mayBlock() ? await block(source, index, until) : await poll(source, until);
       if (signal.aborted) return;
       if (response) {
-        // the others may have a value although the agent does not respond
-        if (!source.background && !source.load) connection.dispatchEvent(new Event("restored"));
         if (response.text !== shown) onValue(source.exact ? parseExact(response.text) : JSON.parse(response.text));
         // After a snapshot restore the index goes back, and the next query must not block on it.
         index = Number(response.index) < Number(index) ? "" : response.index;
@@ -115,17 +153,18 @@ export async function watch(source, signal, onValue, onError) {
       }
     } catch (error) {
       if (signal.aborted) return;
-      if (!(error instanceof APIError)) throw error;
-      connection.dispatchEvent(new Event(error.status === UNREACHABLE ? "lost" : "restored"));
-      [index, shown] = ["", null];
-      if (error.status === 404 && source.missing !== undefined) {
+      if (error instanceof APIError && error.status === 404 && source.missing !== undefined) {
+        [index, shown] = ["", null];
         onValue(source.missing);
         wait = source.poll ?? POLL / 2;
       } else {
-        onError(error);
+        if (error instanceof APIError) fail(error);
+        else if (late.aborted) reportSilence();
+        else throw error;
         wait = Math.min(2 ** failures++, MAX_RETRY);
       }
     }
-    await pause(wait, signal);
+    await pause(wait, signal, doubted);
+    if (doubted.aborted) index = "";
   }
 }

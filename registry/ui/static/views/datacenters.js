@@ -6,7 +6,7 @@ import { figures, heading, link, section } from "../components/page.js";
 import { notice } from "../components/states.js";
 import { table } from "../components/table.js";
 import { h } from "../core/dom.js";
-import { NONE, number } from "../core/format.js";
+import { NONE, number, withoutPrefixes } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import * as sources from "../core/sources.js";
 
@@ -55,7 +55,7 @@ function streamsOf({ Datacenter, PrimaryDatacenter, Streams: streams }) {
     [...Map.groupBy(stopped, (stream) => stream.LastErrorMessage)].map(([message, alike]) =>
       notice(
         STATES[alike[0].State],
-        `${alike.map((stream) => CONTENTS[stream.Name] ?? stream.Name).join(", ")}: ${message}`,
+        `${alike.map((stream) => CONTENTS[stream.Name] ?? stream.Name).join(", ")}: ${withoutPrefixes(message)}`,
       ),
     ),
     table(
@@ -74,14 +74,15 @@ function streamsOf({ Datacenter, PrimaryDatacenter, Streams: streams }) {
 
 /** @param {{Datacenters: DatacenterStatus[]}} found */
 function overview({ Datacenters: all }) {
-  const own = all.find((row) => row.Datacenter === datacenter());
+  const local = all.find((row) => row.Datacenter === datacenter());
   const answering = all.filter((row) => row.Status === "alive").length;
   const streams = all.flatMap((row) => row.Streams ?? []);
   const running = streams.filter(isRunning).length;
-  const isForeign = (/** @type {DatacenterStatus} */ row) => own?.TrustDomain && row.TrustDomain !== own.TrustDomain;
+  const isForeign = (/** @type {DatacenterStatus} */ row) =>
+    local?.TrustDomain && row.TrustDomain !== local.TrustDomain;
   return [
     figures(
-      ["Primary", own?.PrimaryDatacenter || NONE],
+      ["Primary", local?.PrimaryDatacenter || NONE],
       ["Datacenters that answer", `${answering} of ${all.length}`, answering < all.length ? "bad" : undefined],
       [
         "Streams that replicate",
@@ -104,7 +105,11 @@ function overview({ Datacenters: all }) {
       ],
       all,
     ),
-    all.map((row) => row.Error && notice(row.Status === "alive" ? "warn" : "bad", `${row.Datacenter}: ${row.Error}`)),
+    all.map(
+      (row) =>
+        row.Error &&
+        notice(row.Status === "alive" ? "warn" : "bad", `${row.Datacenter}: ${withoutPrefixes(row.Error)}`),
+    ),
     all.map(streamsOf),
     all.length === 1 &&
       h("p", { class: "muted" }, "To add a datacenter, give its servers primary_datacenter and retry_join_wan."),

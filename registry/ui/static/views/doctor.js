@@ -5,7 +5,7 @@ import { commandBlock } from "../components/form.js";
 import { live } from "../components/live.js";
 import { figures, heading, section } from "../components/page.js";
 import { h } from "../core/dom.js";
-import { count, visible } from "../core/format.js";
+import { count, visible, withoutPrefixes } from "../core/format.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { serviceLink } from "./services.js";
@@ -38,7 +38,7 @@ function item(check) {
       h("span", {}, badge(Status, TONES[Status]), " ", Fault ?? Title),
       h("span", { class: "muted" }, mono(Code)),
     ),
-    Reason && h("p", { class: "hint" }, visible(Reason)),
+    Reason && h("p", { class: "hint" }, visible(withoutPrefixes(Reason))),
     Findings.map((finding) =>
       h(
         "div",

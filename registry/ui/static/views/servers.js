@@ -1,9 +1,12 @@
 /** The servers: leader, lag and autopilot; and this agent's gossip members. */
 
-import { badge, mono, time } from "../components/badges.js";
+import { address, badge, mono, time } from "../components/badges.js";
 import { live } from "../components/live.js";
 import { facts, figures, heading, link, section } from "../components/page.js";
+import { notice } from "../components/states.js";
 import { pagedTable, sortBy, table } from "../components/table.js";
+import { contact } from "../core/contact.js";
+import { h } from "../core/dom.js";
 import { count, NONE, number } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import { settings } from "../core/session.js";
@@ -21,17 +24,53 @@ const MEMBER_STATUS = [
 /** @param {string} name */
 const nodeLink = (name) => link(name, to(["nodes", name]));
 
+/** The leader knows no term, index or time of a server that has never answered it. */
+const hasAnswered = (/** @type {Server} */ server) => !server.LastContact.startsWith("-");
+
+/**
+ * Which servers are unhealthy and since when, and what that means for writes.
+ * @param {AutopilotState} state
+ */
+function faults({ Servers, FailureTolerance }) {
+  const all = Object.values(Servers);
+  const unhealthy = all.filter((server) => !server.Healthy);
+  const voters = all.filter((server) => server.Status !== "non-voter");
+  const healthy = voters.filter((server) => server.Healthy).length;
+  const hasQuorum = healthy > voters.length / 2;
+  const margin = FailureTolerance ? "" : " They stop if another one fails.";
+  const share = `${healthy} of ${count(voters.length, "voter")} ${healthy === 1 ? "is" : "are"} healthy.`;
+  const since = (/** @type {Server} */ server) =>
+    hasAnswered(server)
+      ? [" became unhealthy ", time(server.StableSince), "."]
+      : " has not responded since the leader was elected.";
+  return (
+    unhealthy.length > 0 &&
+    notice(
+      hasQuorum ? "warn" : "bad",
+      h("p", {}, h("strong", {}, hasQuorum ? "Writes still work: " : "Writes may fail: "), share, hasQuorum && margin),
+      unhealthy.map((server) => h("p", {}, server.Name || server.Address, since(server))),
+    )
+  );
+}
+
 /** @param {AutopilotState} state */
-function overview({ Healthy, FailureTolerance, Leader, Servers }) {
+function overview(state) {
+  const { Healthy, FailureTolerance, Leader, Servers } = state;
+  if (contact.state === "no-leader") return figures(["Cluster", "No leader", "bad"], ["Writes", "Fail", "bad"]);
+  if (contact.state === "lost") return figures(["Cluster", "Unknown", "bad"], ["Writes", "Unknown", "bad"]);
   const leader = Servers[Leader];
-  const lag = (/** @type {Server} */ server) => Math.max(0, (leader?.LastIndex ?? 0) - server.LastIndex);
+  if (!leader) return notice("info", "The new leader has not checked the servers yet.");
+  const lag = (/** @type {Server} */ server) => Math.max(0, leader.LastIndex - server.LastIndex);
+  const ifKnown = (/** @type {(server: Server) => Child} */ cell) => (/** @type {Server} */ server) =>
+    hasAnswered(server) ? cell(server) : "unknown";
   return [
     figures(
       ["Cluster", Healthy ? "Healthy" : "Unhealthy", Healthy ? "good" : "bad"],
-      ["Leader", leader?.Name ?? NONE],
+      ["Leader", leader.Name],
       ["Survives the loss of", count(FailureTolerance, "server"), FailureTolerance ? undefined : "warn"],
-      ["Raft index", leader ? number(leader.LastIndex) : NONE],
+      ["Raft index", number(leader.LastIndex)],
     ),
+    faults(state),
     table(
       "servers",
       [
@@ -44,14 +83,14 @@ function overview({ Healthy, FailureTolerance, Leader, Servers }) {
               ? badge("healthy", "good")
               : badge(row.NodeStatus === "alive" ? "unhealthy" : row.NodeStatus, "bad"),
         },
-        { name: "Address", cell: (row) => mono(row.Address) },
-        { name: "Lag", cell: (row) => count(lag(row), "entry", "entries"), numeric: true },
+        { name: "Address", cell: (row) => address(row.Address) },
+        { name: "Lag", cell: ifKnown((row) => count(lag(row), "entry", "entries")), numeric: true },
         {
           name: "Last contact",
-          cell: (row) => (row.ID === Leader ? NONE : row.LastContact.replace(/(\.\d)\d+/, "$1")),
+          cell: ifKnown((row) => (row.ID === Leader ? NONE : row.LastContact.replace(/(\.\d)\d+/, "$1"))),
           numeric: true,
         },
-        { name: "Term", cell: (row) => row.LastTerm, numeric: true },
+        { name: "Term", cell: ifKnown((row) => row.LastTerm), numeric: true },
         { name: "Last change", cell: (row) => time(row.StableSince) },
       ],
       sortBy(Object.values(Servers), (row) => row.Name),
@@ -100,6 +139,11 @@ export function servers(signal) {
     ),
     // Gossip needs no leader, so this shows who is missing when there is none.
     datacenter() === settings.datacenter &&
-      live(signal, [sources.members], (members) => members.length > 0 && section("Gossip members", gossip(members))),
+      live(signal, [sources.members], (members) =>
+        section(
+          "Gossip members",
+          members.length ? gossip(members) : h("p", { class: "muted" }, "This list needs a token with node:read."),
+        ),
+      ),
   ];
 }

@@ -2,43 +2,48 @@
 
 import { mono, time } from "../../components/badges.js";
 import { checkbox, field, form, input, option, row, toast } from "../../components/form.js";
-import { once } from "../../components/live.js";
 import { button, facts, heading, section } from "../../components/page.js";
-import { notice, writeFailure } from "../../components/states.js";
-import { APIError, read, request } from "../../core/api.js";
-import { h, replace } from "../../core/dom.js";
+import { inWords, loading, notice, writeFailure } from "../../components/states.js";
+import { APIError, request } from "../../core/api.js";
+import { contact } from "../../core/contact.js";
+import { h, patch, replace } from "../../core/dom.js";
+import { identify, identity } from "../../core/identity.js";
 import { navigate, param, to } from "../../core/location.js";
 import { settings, storeToken, token } from "../../core/session.js";
 import { lictor } from "../../core/shell.js";
-import * as sources from "../../core/sources.js";
 import { disabled, grantsOf } from "./lists.js";
 
 /** Holds the accessor of the token that a login here created, and that logging out deletes. */
 const CREATED = "lictor.login";
 
+const REFUSALS = {
+  missing: "There is no such token. Enter its secret ID, not its accessor ID.",
+  refused:
+    "The token cannot be checked, because the servers that know it cannot be reached. Without them, only a token that this agent has seen works, or its agent_recovery token.",
+};
+
 /**
- * @param {Token} own
+ * @param {string} secret
  * @param {boolean} remember
+ * @param {boolean} [isRecovery] Such a token sees nothing on most pages.
  */
-function enter(own, remember) {
-  storeToken(own.SecretID ?? "", remember);
+function enter(secret, remember, isRecovery = false) {
+  storeToken(secret, remember);
   toast("Logged in");
-  navigate(
-    param("next").startsWith(settings.root) && !param("next").startsWith("//") ? param("next") : to(["services"]),
-    { replace: true },
-  );
+  const next = param("next");
+  const isUsable = next.startsWith(settings.root) && !next.startsWith("//") && !isRecovery;
+  const start = isRecovery || contact.state === "no-leader" ? "servers" : "services";
+  navigate(isUsable ? next : to([start]), { replace: true });
 }
 
 function withToken() {
   const [secret, remember] = [input("", { type: "password", required: true }), checkbox(false)];
   async function submit() {
-    try {
-      enter(await request("GET", "acl/token/self", { secret: secret.value.trim() }), remember.checked);
-    } catch (error) {
-      if (error instanceof APIError && error.status === 403)
-        throw new Error("There is no such token. Enter its secret ID, not its accessor ID.");
-      throw error;
-    }
+    const given = secret.value.trim();
+    if (!given) throw new Error("Enter a token.");
+    const { kind } = await identify(given);
+    if (kind === "missing" || kind === "refused") throw new Error(REFUSALS[kind]);
+    enter(given, remember.checked, kind === "recovery");
   }
   const hint = [
     "Its secret ID. The first token is in ",
@@ -60,13 +65,15 @@ function withToken() {
 function withAuthMethod() {
   const [method, bearer] = [input("", { required: true }), input("", { type: "password", required: true })];
   async function submit() {
+    const body = { AuthMethod: method.value.trim(), BearerToken: bearer.value.trim() };
     /** @type {Token} */
-    const own = await request("POST", "acl/login", {
-      secret: "",
-      body: { AuthMethod: method.value, BearerToken: bearer.value.trim() },
+    const created = await request("POST", "acl/login", { secret: "", body }).catch((error) => {
+      // The advice for a denial is about the user's token, and there is none yet.
+      if (error instanceof APIError) throw new Error(`Not logged in. ${inWords(error)}`);
+      throw error;
     });
-    sessionStorage.setItem(CREATED, own.AccessorID);
-    enter(own, false);
+    sessionStorage.setItem(CREATED, created.AccessorID);
+    enter(created.SecretID ?? "", false);
   }
   return form({
     fields: row(
@@ -80,12 +87,33 @@ function withAuthMethod() {
   });
 }
 
-async function account() {
-  const own = await read(sources.ownToken);
+/** @param {import("../../core/identity.js").Identity} found */
+function describe(found) {
+  if (found.kind === "token") {
+    const { Description, AccessorID, ExpirationTime } = found.token;
+    return facts(
+      ["Token", Description],
+      ["Accessor ID", mono(AccessorID)],
+      ["Grants", grantsOf(found.token)],
+      ["Expires", ExpirationTime ? time(ExpirationTime) : "Never"],
+    );
+  }
+  if (found.kind === "missing") return notice("bad", "Your token was deleted, or has expired.");
+  if (found.kind === "recovery") {
+    return notice("info", "This is the agent's recovery token. It shows the gossip members and the doctor.");
+  }
+  return notice("warn", "Your token cannot be checked now, because the servers that know it cannot be reached.");
+}
+
+/** @param {AbortSignal} signal */
+function account(signal) {
   const problem = h("div", { class: "stack" });
+  const details = h("div", { class: "stack" });
   async function logOut() {
+    const { current } = identity;
     try {
-      if (own && own.AccessorID === sessionStorage.getItem(CREATED)) await request("POST", "acl/logout");
+      const isCreated = current.kind === "token" && current.token.AccessorID === sessionStorage.getItem(CREATED);
+      if (isCreated) await request("POST", "acl/logout");
       storeToken("");
       navigate(to(["login"]), { replace: true });
     } catch (error) {
@@ -93,21 +121,18 @@ async function account() {
       replace(problem, notice("warn", "You are logged out, but the token could not be deleted."), writeFailure(error));
     }
   }
-  return [
-    own
-      ? facts(
-          ["Token", own.Description],
-          ["Accessor ID", mono(own.AccessorID)],
-          ["Grants", grantsOf(own)],
-          ["Expires", own.ExpirationTime ? time(own.ExpirationTime) : "Never"],
-        )
-      : notice("warn", "Your token could not be read. It may have been deleted, or have expired."),
-    problem,
-    h("div", {}, button("Log out", logOut)),
-  ];
+  function show() {
+    const { current } = identity;
+    const actions = h("div", {}, button("Log out", logOut));
+    if (current.kind === "none") patch(details);
+    else patch(details, current.kind === "pending" ? loading() : describe(current), actions);
+  }
+  identity.addEventListener("change", show, { signal });
+  show();
+  return [problem, details];
 }
 
-/** Whether the visitor has no token, and may read nothing without one. In doubt, the pages tell. */
+/** Whether the visitor has no token, and may read nothing without one. In doubt it is false. */
 export async function seesNothing() {
   if (!settings.aclEnabled || token()) return false;
   /** @type {(path: string, query: Query) => Promise<boolean>} */
@@ -134,7 +159,7 @@ export function login(signal) {
   if (!settings.aclEnabled) return [heading("Log in"), disabled()];
   return [
     heading(token() ? "Your token" : "Log in"),
-    token() && once(signal, "a token", account),
+    token() && account(signal),
     section(token() ? "Use another token" : "With a token", withToken()),
     section("With an auth method", withAuthMethod()),
   ];
