@@ -27,7 +27,7 @@ NONE: Final = "none"
 """Serf statuses of a server; ``NONE`` if gossip does not know it."""
 
 UNKNOWN_CONTACT: Final = -1e-9
-"""Last contact of a server that did not answer. Source: observed, minus one nanosecond."""
+"""Last contact of a server that has never answered. Source: observed, minus one nanosecond."""
 
 MIN_VOTERS: Final = 3
 """The smallest cluster that tolerates a failure."""
@@ -99,11 +99,14 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     voter: bool
     stats: Stats | None
     """``None`` if it did not answer."""
+    last_known: Stats | None = None
+    """``stats``, or else the last ones with their age; ``None`` if it has never answered."""
+    polled_at: float = 0.0
     healthy: bool
     reason: str
     """Why it is unhealthy; empty if it is healthy."""
     since: float | None = None
-    """When its health last changed, by the leader's clock; ``None`` if never polled."""
+    """When its health last changed, by the leader's clock; ``None`` if it has never answered."""
     since_wall: float = 0.0
     """The same in seconds since the Unix epoch."""
 
@@ -143,37 +146,45 @@ def assess(
     settings: AutopilotSettings,
     now: float,
     wall: float,
+    matched: Mapping[int, int],
 ) -> dict[int, Health]:
     """The health of every member of ``configuration``, by ascending Raft id.
 
     ``before`` is the previous result; ``stats`` has the servers that answered, the leader too.
+    ``matched`` has the last index that each follower has acknowledged to this leader.
     """
     led = stats[leader]
     found: dict[int, Health] = {}
     for member in configuration.members:
         server = seen.get(member) or unknown_to_gossip(configuration, member)
-        own = stats.get(member)
-        reason = unhealthy_reason(server.status, own, led=led, settings=settings)
+        reported = stats.get(member)
+        reason = unhealthy_reason(server.status, reported, led=led, settings=settings)
         previous = before.get(member)
-        since, since_wall = (now, wall) if own is not None else (None, 0.0)
-        if (
-            previous is not None
-            and previous.since is not None
-            and own is not None
-            and previous.healthy == (not reason)
-        ):
+        last_known = reported or _aged(previous, matched.get(member, 0), now)
+        since, since_wall = (now, wall) if last_known is not None else (None, 0.0)
+        if previous is not None and previous.since is not None and previous.healthy == (not reason):
             since, since_wall = previous.since, previous.since_wall
         found[member] = Health(
             server=server,
             leader=member == leader,
             voter=member in configuration.all_voters,
-            stats=own,
+            stats=reported,
+            last_known=last_known,
+            polled_at=now,
             healthy=not reason,
             reason=reason,
             since=since,
             since_wall=since_wall,
         )
     return found
+
+
+def _aged(previous: Health | None, matched: int, now: float) -> Stats | None:
+    """The stats of a silent server. It may have stored entries after it last reported."""
+    if previous is None or (stats := previous.last_known) is None:
+        return None
+    silence = stats.last_contact + now - previous.polled_at
+    return Stats(min(silence, UNKNOWN_AGE), stats.last_term, max(stats.last_index, matched))
 
 
 def unhealthy_reason(

@@ -206,6 +206,7 @@ class AutopilotLoop:
             settings=settings,
             now=self._clock.now(),
             wall=self._clock.wall(),
+            matched={member: match for member, (match, _) in raft.progress().items()},
         )
         self._metrics.record(
             healthy=all(each.healthy for each in self.health.values()),

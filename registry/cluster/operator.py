@@ -135,7 +135,7 @@ class Operator:
         return named or server.node_id or f"{server.raft_id:x}"
 
     def _server_health(self, health: Health) -> ServerHealth:
-        server, stats = health.server, health.stats or Stats(UNKNOWN_CONTACT, 0, 0)
+        server, stats = health.server, health.last_known or Stats(UNKNOWN_CONTACT, 0, 0)
         return ServerHealth(
             id=self._id_of(server),
             name=server.name,
@@ -170,7 +170,7 @@ class Operator:
         )
 
     def _server_state(self, health: Health) -> ServerState:
-        server, stats = health.server, health.stats or Stats(UNKNOWN_CONTACT, 0, 0)
+        server, stats = health.server, health.last_known or Stats(UNKNOWN_CONTACT, 0, 0)
         node = self._server.machine.state.nodes.rows.get(server.name.lower())
         voter = "voter" if health.voter else "non-voter"
         return ServerState(

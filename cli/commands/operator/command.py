@@ -121,6 +121,11 @@ def list_peers(agent: HTTPClient, format: str) -> None:
     echo_block(columns([[*head, "Commit Index", "Trails Leader By"], *rows]))
 
 
+def _has_answered(server: ServerState) -> bool:
+    """Whether the present leader has ever had the server's term and index."""
+    return not server.last_contact.startswith("-")
+
+
 def _replication_progress(agent: HTTPClient) -> dict[str, tuple[str, str]]:
     """By server ID, its last index and its distance from the leader, who alone knows them."""
     with error_prefix("Error reading the servers' indexes"):
@@ -131,6 +136,8 @@ def _replication_progress(agent: HTTPClient) -> dict[str, tuple[str, str]]:
     newest = max((each.last_index for each in state.servers.values()), default=0)
     found = {}
     for id_, server in state.servers.items():
+        if not _has_answered(server):
+            continue
         lag = newest - server.last_index
         text = "1 commit" if lag == 1 else f"{lag} commits"
         found[id_] = (str(server.last_index), "-" if id_ == state.leader else text)
@@ -306,9 +313,9 @@ def _show_server(server: ServerState) -> None:
         ("Node Type", server.node_type),
         ("Node Status", server.node_status),
         ("Healthy", _word(server.healthy)),
-        ("Last Contact", server.last_contact),
-        ("Last Term", str(server.last_term)),
-        ("Last Index", str(server.last_index)),
+        ("Last Contact", server.last_contact if _has_answered(server) else "unknown"),
+        ("Last Term", str(server.last_term) if _has_answered(server) else "unknown"),
+        ("Last Index", str(server.last_index) if _has_answered(server) else "unknown"),
     )
     for title, value in rows:
         echo(f"      {f'{title}:':<17}{value}")

@@ -54,7 +54,9 @@ class ServerHealth(Record, frozen=True, kw_only=True):
     """The Consul version that it reports."""
     leader: bool
     last_contact: str
-    """The time since it heard from the leader, such as ``12ms``."""
+    """The time since it heard from the leader, such as ``12ms``. It is ``-1ns`` for a server
+    that has never answered this leader, whose term and index are then unknown, and 0.
+    """
     last_term: int
     """The Raft term of its last log entry."""
     last_index: int

@@ -147,6 +147,17 @@ def test_autopilot_state(lictor, agent):
     assert json.loads(lictor("operator", "autopilot", "state", "-format=json").stdout) == STATE
 
 
+def test_a_server_that_has_never_answered_the_leader_has_no_lag(lictor, agent):
+    unknown = {"ID": "i2", "LastContact": "-1ns", "LastTerm": 0, "LastIndex": 0, "Healthy": False}
+    servers = STATE["Servers"] | {"i2": STATE["Servers"]["i1"] | unknown}
+    agent.answers["GET /v1/operator/autopilot/state"] = STATE | {"Servers": servers}
+    peer = {"ID": "i2", "Node": "n2", "Address": "h:1", "Leader": False, "Voter": True}
+    peers = {"Servers": [peer | {"ProtocolVersion": "3"}], "Index": 0}
+    agent.answers["GET /v1/operator/raft/configuration"] = peers
+    assert lictor("operator", "raft", "list-peers").stdout.split()[-2:] == ["-", "-"]
+    assert lictor("operator", "autopilot", "state").stdout.count("unknown") == 3
+
+
 def test_autopilot_state_fails_for_unhealthy_servers_only_on_request(lictor, agent):
     for healthy, flags, code in (
         (False, (), 0),

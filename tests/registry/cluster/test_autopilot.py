@@ -77,7 +77,7 @@ def test_an_unhealthy_server_has_a_reason(status, stats, reason):
     assert unhealthy_reason(status, stats, led=LED, settings=SETTINGS) == reason
 
 
-def look(before, *, stats, now, seen=None, voters=(1, 2, 3)):
+def look(before, *, stats, now, seen=None, voters=(1, 2, 3), matched=None):
     return assess(
         before,
         Configuration(voters=voters),
@@ -87,6 +87,7 @@ def look(before, *, stats, now, seen=None, voters=(1, 2, 3)):
         settings=SETTINGS,
         now=now,
         wall=1_000_000 + now,
+        matched=matched or {},
     )
 
 
@@ -105,13 +106,20 @@ def test_stable_since_is_the_time_of_the_last_health_change():
     assert third[2].since_wall == 1_000_012.0
 
 
-def test_an_unreachable_server_loses_its_stable_since():
+def test_a_silent_server_keeps_its_index_and_the_time_at_which_it_stopped():
     well = Stats(0.0, 7, 1000)
-    first = look({}, stats={2: well, 3: well}, now=10.0)
-    silent = look(first, stats={2: well}, now=11.0)
-    assert (silent[3].healthy, silent[3].since) == (False, None)
-    back = look(silent, stats={2: well, 3: well}, now=12.0)
-    assert (back[3].healthy, back[3].since) == (True, 12.0)
+    first = look({}, stats={2: well, 3: Stats(0.125, 7, 990)}, now=10.0)
+    silent = look(first, stats={2: well}, now=11.0, matched={3: 995})
+    later = look(silent, stats={2: well}, now=20.0, matched={3: 995})
+    assert (later[3].healthy, later[3].since, later[3].stats) == (False, 11.0, None)
+    assert later[3].last_known == Stats(10.125, 7, 995)
+    back = look(later, stats={2: well, 3: well}, now=22.0)
+    assert (back[3].healthy, back[3].since, back[3].last_known) == (True, 22.0, well)
+
+
+def test_nothing_is_known_of_a_server_that_has_never_answered_this_leader():
+    found = look(look({}, stats={}, now=10.0), stats={}, now=11.0)
+    assert (found[3].last_known, found[3].since) == (None, None)
 
 
 def test_a_raft_member_unknown_to_gossip_is_still_listed():
