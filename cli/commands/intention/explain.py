@@ -38,6 +38,27 @@ class Considered(msgspec.Struct, frozen=True, rename="pascal"):
         return "shadowed" if self.applies else "does not match"
 
 
+class SampleRequest(msgspec.Struct, frozen=True, rename="pascal"):
+    """An HTTP request that an intention is about."""
+
+    method: str
+    path: str
+    headers: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def text(self) -> str:
+        """The request on one line."""
+        return ", ".join([f"{self.method} {self.path}", *map(": ".join, self.headers)])
+
+
+class Sample(msgspec.Struct, frozen=True, rename="pascal"):
+    """The decision on one request."""
+
+    request: SampleRequest
+    allowed: bool
+    reason: str
+
+
 class Explanation(msgspec.Struct, frozen=True, rename="pascal"):
     """The response of the explain endpoint."""
 
@@ -46,13 +67,23 @@ class Explanation(msgspec.Struct, frozen=True, rename="pascal"):
     index: int
     considered: tuple[Considered, ...] = ()
     unseen: str = ""
+    warnings: tuple[str, ...] = ()
+    samples: tuple[Sample, ...] = ()
+
+    @property
+    def decision(self) -> str:
+        """The decision, with no more certainty than the agent has."""
+        if self.samples:
+            return "Depends on the HTTP request; plain TCP is denied"
+        if self.allowed and (self.warnings or self.unseen):
+            return "Allowed by the intentions"
+        return "Allowed" if self.allowed else "Denied"
 
 
 @command(
     "explain",
     usage="[options] SRC DST",
     max_args=2,
-    misuse_code=UNKNOWN,
     http=Http.SERVER,
     summary="Explain why a connection or request is allowed or denied",
 )
@@ -77,7 +108,8 @@ def explain(
 
     $ lictor intention explain web db
 
-    For an HTTP service, explain a request:
+    If the intention has HTTP permissions, it denies a plain TCP connection, and
+    the command prints its decision on sample requests. Explain one of your own:
 
     $ lictor intention explain -path=/admin -method=POST -header=x-user:eve web db
 
@@ -103,12 +135,20 @@ def explain(
         echo_data(to_json(answer.value()))
         return 0 if found.allowed else 1
     facts = [
-        ["Decision:", "Allowed" if found.allowed else "Denied"],
+        ["Decision:", found.decision],
         ["Reason:", found.reason],
+        *(["Warning:", warning] for warning in found.warnings),
         *([["Not checked:", found.unseen]] if found.unseen else []),
         ["Read at index:", str(found.index)],
     ]
     echo_block(columns(facts))
+    if found.samples:
+        rows = [
+            [one.request.text, "Allowed" if one.allowed else "Denied", one.reason]
+            for one in found.samples
+        ]
+        echo("")
+        echo_block(columns([["Sample request", "Decision", "Reason"], *rows]))
     if found.considered:
         head = ["Precedence", "Source", "Action", "Destination", "Outcome"]
         rows = [
@@ -124,3 +164,6 @@ def explain(
         echo("")
         echo_block(columns([head, *rows]))
     return 0 if found.allowed else 1
+
+
+explain.misuse_code = UNKNOWN

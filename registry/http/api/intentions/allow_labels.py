@@ -28,12 +28,12 @@ async def read_refusal(
         await request.server.read(at(request, question), mode=request.read_options.mode)
         for question in questions
     ]
-    instances = chain(discovered.value, filter(_lacks_declared_port, proxies.value))
+    instances = chain(discovered.value, filter(lacks_declared_port, proxies.value))
     labels = await request.offload(AllowLabels, instances)
     return labels.refusal(source, destination, port), discovered.filtered or proxies.filtered
 
 
-def _lacks_declared_port(instance: CheckServiceNode) -> bool:
+def lacks_declared_port(instance: CheckServiceNode) -> bool:
     """Whether it is the proxy of a container that takes calls, although discovery leaves it out."""
     service = instance.service
     takes_calls = bool((service.proxy.config or {}).get(INBOUND_PORT))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,14 +16,16 @@ from lictor.connect.discovery.request_normalization import (
 )
 from lictor.connect.intentions import match as rules
 from lictor.connect.intentions import paths, permissions
-from lictor.connect.intentions.allow_label import DECLARED_PORT, LABEL, MAX_PORT
+from lictor.connect.intentions.allow_label import DECLARED_PORT, MAX_PORT
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.permissions import Request as HTTPAsked
+from lictor.connect.intentions.sample_requests import sample_requests
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.registry.compat import mapstructure
 from lictor.registry.compat.url import quoted
+from lictor.registry.doctor.containers import Refusal
 from lictor.registry.errors import Refused
-from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
@@ -32,11 +34,12 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions.mesh import ReadConfigEntry
 from lictor.registry.model.records import Record
 
+from . import call_ends
 from .allow_labels import read_refusal
 from .crud import ends, matching_intentions, read_matching
 from .responses import Intention
 
-HIDDEN_INSTANCES: Final = f"the token may not read all instances, which may have a label {LABEL}"
+SOME_DENY: Final = "the call fails at the instances that deny it"
 
 route = RouteTable(
     "lictor",
@@ -58,6 +61,17 @@ class ConsideredIntention(Record, frozen=True, kw_only=True):
     """Whether it also matches the source."""
     decides: bool
     """Whether it decided. A wildcard does too, for a request that no permission matches."""
+
+
+class RequestDecision(Record, frozen=True, kw_only=True):
+    """The decision of the intentions on HTTP requests."""
+
+    request: HTTPAsked | None = None
+    """The request; absent for all those that no permission of the deciding intention matches."""
+    allowed: bool
+    """Whether it is allowed."""
+    reason: str
+    """The decision in words."""
 
 
 class IntentionExplanation(Record, frozen=True, kw_only=True):
@@ -88,7 +102,17 @@ class IntentionExplanation(Record, frozen=True, kw_only=True):
     if all instances do.
     """
     unseen: str = ""
-    """Why a label may deny the call although none is named."""
+    """What the token cannot see of the two services, such as a label that denies the call."""
+    warnings: tuple[str, ...] = ()
+    """Why a caller may not meet this decision, such as a service that is not registered."""
+    samples: tuple[RequestDecision, ...] = ()
+    """Present if a connection was asked about, but the destination decides on each HTTP request:
+    requests that the intention is about. ``Allowed`` is then false, as for plain TCP.
+    """
+    other_requests: RequestDecision | None = None
+    """If the deciding intention has HTTP permissions: the decision when none of them matches."""
+    default_allow: bool
+    """Whether the default policy allows: the stricter of the servers' and this agent's."""
 
 
 @route(
@@ -108,11 +132,95 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     port = _port(request)
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
-    http_request, ambiguous, rejected = await _http_request(request)
     applying = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)]
     default_allow = await request.context.default_allow()
     access = rules.access_of(applying, found, default_allow=default_allow)
-    tokens, unloaded = await _tokens(request, found, access, http_request)
+    decision = await _decide(request, found, access, _sent_request(request))
+    verdict, source = decision.verdict, rules.qualified(about.source, about.source_ns)
+    label, _ = await read_refusal(request, source, about.destination, about.destination_ns, port)
+    caller = await call_ends.read_end(request, about.source, about.source_ns)
+    callee = await call_ends.read_end(request, about.destination, about.destination_ns)
+    needs_http = verdict.blind or bool(decision.allowed and (access.permissions or access.jwt))
+    tcp = Refusal()
+    if callee and needs_http and port == DECLARED_PORT:
+        tcp = Refusal(*await request.offload(call_ends.without_http, callee))
+
+    is_by_label = decision.allowed and label.is_total
+    allowed = decision.allowed and not (label.is_total or tcp.is_total)
+    reason = label.reason if is_by_label else decision.reason
+    for denial in filter(None, () if is_by_label else (label.reason, tcp.reason)):
+        reason += f"; {'but' if decision.allowed else 'and'} {denial}"
+    samples: list[RequestDecision] = []
+    is_closed = port != DECLARED_PORT or label.is_total or tcp.is_total
+    if verdict.blind and access.allows_any and not is_closed:
+        samples += await _samples(request, found, access)
+    datacenter = request.config.datacenter
+    warnings = (
+        caller and await request.offload(call_ends.source_warning, caller, datacenter),
+        callee and call_ends.destination_warning(callee, datacenter),
+        allowed and (label.reason or tcp.reason) and SOME_DENY,
+    )
+    considered = [
+        ConsideredIntention(
+            rule=rule,
+            applies=rules.applies_to(rule, about.source_ns, about.source),
+            decides=not is_by_label
+            and (rule is verdict.rule or (not decision.refusal and _decides_rest(rule, verdict))),
+        )
+        for rule in found
+    ]
+    return Reply.of(
+        IntentionExplanation(
+            source=source,
+            destination=rules.qualified(about.destination, about.destination_ns),
+            request=decision.request,
+            allowed=allowed,
+            reason=reason,
+            precedence=verdict.precedence,
+            layer=verdict.layer,
+            permission=None
+            if decision.refusal or allowed != verdict.allowed
+            else verdict.permission,
+            index=answer.index,
+            considered=tuple(considered),
+            label=label.reason,
+            unseen=call_ends.unseen(caller, callee),
+            warnings=tuple(filter(None, warnings)),
+            samples=tuple(samples),
+            other_requests=_other_requests(access),
+            default_allow=default_allow,
+        )
+    )
+
+
+class _Decision(NamedTuple):
+    """The decision of the intentions, and of a sidecar's checks before them."""
+
+    verdict: rules.Verdict
+    request: HTTPAsked | None
+    """As a sidecar sees it; ``None`` for a connection."""
+    refusal: str
+    """Why a sidecar rejects the request before it evaluates the permissions, if it does."""
+    reason: str
+
+    @property
+    def allowed(self) -> bool:
+        return self.verdict.allowed and not self.refusal
+
+
+async def _decide(
+    request: Request,
+    found: list[Intention],
+    access: rules.Access,
+    sent: HTTPAsked | None,
+    *,
+    loads_keys: bool = True,
+) -> _Decision:
+    """Decide on the HTTP request ``sent``, or on a connection. No JWT is valid without keys."""
+    http_request, ambiguous, rejected = None, False, ""
+    if sent is not None:
+        http_request, ambiguous, rejected = await _normalized(request, sent)
+    tokens, unloaded = await _tokens(request, found, access, http_request if loads_keys else None)
     inspection = permissions.Inspection.of(access.permissions)
     seen = http_request
     if seen is not None:
@@ -121,54 +229,36 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
             seen, headers=tokens.inspected(headers, inspection.fields) if tokens else headers
         )
     verdict = await request.offload(  # it may compile thousands of regular expressions
-        rules.decide,
-        found,
-        source=about.source,
-        destination=about.destination,
-        default_allow=default_allow,
-        request=seen,
-        index=answer.index,
-        source_ns=about.source_ns,
-        destination_ns=about.destination_ns,
-        jwt_refusal=tokens.refusal if tokens else None,
+        rules.verdict_of, access, seen, 0, tokens.refusal if tokens else None
     )
     refusal = rejected or _refusal(access, seen, ambiguous=ambiguous)
-    source = rules.qualified(about.source, about.source_ns)
-    label, has_hidden = await read_refusal(
-        request, source, about.destination, about.destination_ns, port
-    )
-    allowed = verdict.allowed and not refusal
     reason = refusal or verdict.reason + (unloaded if verdict.jwt_refusal else "")
-    is_by_label = allowed and label.is_total
-    if is_by_label:
-        reason = label.reason
-    elif label.reason:
-        reason += f"; {'but' if allowed else 'and'} {label.reason}"
-    considered = [
-        ConsideredIntention(
-            rule=rule,
-            applies=rules.applies_to(rule, about.source_ns, about.source),
-            decides=not is_by_label
-            and (rule is verdict.rule or (not refusal and _decides_rest(rule, verdict))),
-        )
-        for rule in found
-    ]
-    return Reply.of(
-        IntentionExplanation(
-            source=source,
-            destination=rules.qualified(about.destination, about.destination_ns),
-            request=http_request,
-            allowed=allowed and not is_by_label,
-            reason=reason,
-            precedence=verdict.precedence,
-            layer=verdict.layer,
-            permission=None if refusal or is_by_label else verdict.permission,
-            index=verdict.index,
-            considered=tuple(considered),
-            label=label.reason,
-            unseen=HIDDEN_INSTANCES if has_hidden else "",
-        )
-    )
+    return _Decision(verdict, http_request, refusal, reason)
+
+
+async def _samples(
+    request: Request, found: list[Intention], access: rules.Access
+) -> list[RequestDecision]:
+    """The decisions on requests that the permissions are about. They carry no JWT."""
+    samples = []
+    for sent in await request.offload(sample_requests, access.permissions):
+        try:
+            decision = await _decide(request, found, access, sent, loads_keys=False)
+        except StatusError as error:  # a permission's path that no sidecar accepts
+            samples.append(RequestDecision(request=sent, allowed=False, reason=str(error)))
+        else:
+            allowed, reason = decision.allowed, decision.reason
+            samples.append(RequestDecision(request=sent, allowed=allowed, reason=reason))
+    return samples
+
+
+def _other_requests(access: rules.Access) -> RequestDecision | None:
+    if access.rule is None or not access.permissions:
+        return None
+    reason = access.rest_reason
+    if len(access.permissions) > len(access.rule.permissions or ()):
+        reason = f"unless a wildcard intention's permission matches, {reason}"
+    return RequestDecision(allowed=access.allows_rest, reason=reason)
 
 
 def _port(request: Request) -> int:
@@ -225,14 +315,11 @@ async def _tokens(
     ), unloaded
 
 
-async def _http_request(request: Request) -> tuple[HTTPAsked | None, bool, str]:
-    """The request as a sidecar sees it (``None`` for TCP), and whether its path is ambiguous.
-
-    The third value is the reason if the ``mesh`` entry rejects or redirects it.
-    """
+def _sent_request(request: Request) -> HTTPAsked | None:
+    """The HTTP request in the parameters; ``None`` for a connection."""
     query = request.query
     if not query.any("path", "method", "header"):
-        return None, False, ""
+        return None
     headers = []
     for text in query.all("header"):
         name, colon, value = text.partition(":")
@@ -240,13 +327,22 @@ async def _http_request(request: Request) -> tuple[HTTPAsked | None, bool, str]:
             raise bad_request(f"header {quoted(text)} is not of the form name:value")
         headers.append((name.strip(), value.strip()))
     method, path = query.get("method").upper() or "GET", query.get("path") or "/"
+    return HTTPAsked(method=method, path=path, headers=tuple(headers))
+
+
+async def _normalized(request: Request, sent: HTTPAsked) -> tuple[HTTPAsked, bool, str]:
+    """``sent`` as a sidecar sees it, and whether its path is ambiguous.
+
+    The third value is the reason if the ``mesh`` entry rejects or redirects it.
+    """
+    method, path = sent.method, sent.path
     try:
         target = paths.read(path, method=method, lenient=True)
     except paths.BadTarget as error:
         raise bad_request(f"a sidecar would reject the path {quoted(path)}: {error}") from error
-    result = normalize(await _normalization(request), method, tuple(headers), target)
+    result = normalize(await _normalization(request), method, sent.headers, target)
     if isinstance(result, Rejection):
-        return HTTPAsked(method=method, path=path, headers=tuple(headers)), False, result.reason
+        return sent, False, result.reason
     filtered, target = result
     filtered = without_identity(end_to_end(filtered))
     if target.authority:
