@@ -79,10 +79,11 @@ def trimmed(counts: Sequence[int]) -> FineLatencies | None:
 
 def summed(parts: Iterable[FineLatencies | None]) -> FineLatencies | None:
     """The sum of ``parts``."""
-    return trimmed(_expanded(parts))
+    return trimmed(expanded(parts))
 
 
-def _expanded(parts: Iterable[FineLatencies | None]) -> list[int]:
+def expanded(parts: Iterable[FineLatencies | None]) -> list[int]:
+    """The sum of ``parts``, as the counts of all fine buckets."""
     total = [0] * _STARTS[-1]
     for part in parts:
         if part is not None and part.is_valid:
@@ -103,7 +104,7 @@ def estimate(latencies: Sequence[int], fine: FineLatencies | None, share: float)
         return Percentile(None)
     bucket, rank = _bucket_of(latencies, rank)
     if fine is not None and bucket + 1 < len(_STARTS):
-        counts = _expanded([fine])[_STARTS[bucket] : _STARTS[bucket + 1]]
+        counts = expanded([fine])[_STARTS[bucket] : _STARTS[bucket + 1]]
         if sum(counts) == latencies[bucket]:  # else some reports had no fine buckets
             lower, upper = _range(FINE_BOUNDS, _STARTS[bucket] + _bucket_of(counts, rank)[0])
             if upper is None:

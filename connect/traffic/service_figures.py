@@ -10,6 +10,8 @@ from .protocols import ProtocolStatus
 class TrafficFigures(Record, frozen=True, kw_only=True):
     """The traffic of the last minute."""
 
+    service: str = ""
+    """In ``Forwarded``, the service that got the calls."""
     subset: str = ""
     """In ``Subsets``, its name; absent for traffic that was sent to no particular subset."""
     datacenter: str = ""
@@ -31,7 +33,9 @@ class TrafficFigures(Record, frozen=True, kw_only=True):
     usual_p95: float | None
     """The median of ``P95`` over the 14 minutes before; ``null`` if they had little traffic."""
     recovered: bool = False
-    """Whether the failures came in one run that is over, and calls have succeeded since."""
+    """Whether the failures and denials came in one run that is over, and calls have succeeded
+    since.
+    """
 
 
 class ServiceFigures(Record, frozen=True, kw_only=True):
@@ -40,11 +44,15 @@ class ServiceFigures(Record, frozen=True, kw_only=True):
     service: str
     """The name of the service or gateway."""
     inbound: TrafficFigures | None = None
-    """The calls to it, from all callers."""
+    """The calls to it, from all callers, without those in ``Forwarded``."""
     outbound: TrafficFigures | None = None
     """The calls that it makes, to all upstreams."""
     subsets: tuple[TrafficFigures, ...] = ()
     """The calls to each of its subsets."""
+    forwarded: tuple[TrafficFigures, ...] = ()
+    """The calls by its name that a route, split, redirect or failover sent to another service. They
+    count in the ``Inbound`` of that service.
+    """
     open: int = 0
     """The TCP connections, or HTTP requests and streams, that are open to it now."""
 
@@ -68,6 +76,7 @@ class TrafficSeries(Record, frozen=True, kw_only=True):
     Fields as in :class:`TrafficFigures`.
     """
 
+    service: str = ""
     subset: str = ""
     datacenter: str = ""
     protocol: str
@@ -108,5 +117,6 @@ class TrafficHistory(Record, frozen=True, kw_only=True):
     inbound: TrafficSeries | None = None
     outbound: TrafficSeries | None = None
     subsets: tuple[TrafficSeries, ...] = ()
+    forwarded: tuple[TrafficSeries, ...] = ()
     changes: tuple[ConfigChange, ...] = ()
     """The changes of its configuration in the last 15 minutes, oldest first."""

@@ -228,6 +228,7 @@ class Edge(Record, frozen=True, kw_only=True):
 
     source: str
     destination: str
+    """The service that got the calls, after routes, splits, redirects and failover."""
     protocol: str
     requests: int
     failures: int
@@ -261,7 +262,9 @@ class Edge(Record, frozen=True, kw_only=True):
     byte_rate: float = 0.0
     """For ``tcp``, bytes per second in both directions together."""
     recovered: bool = False
-    """Whether the failures came in one run that is over, and calls have succeeded since."""
+    """Whether the failures and denials came in one run that is over, and calls have succeeded
+    since.
+    """
 
 
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:

@@ -43,6 +43,7 @@ from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
+from .delivered_edges import delivered_edges
 from .paths import PathTable, summarize_paths
 from .permitted_calls import PermittedCalls
 from .protocol_table import ProtocolTable, declared_in, summarize_protocols
@@ -151,6 +152,7 @@ class ProxyReports:
         self._expire()
         if error := report_error(report):
             raise InvalidRequest(error)
+        report = replace(report, edges=delivered_edges(report))
         key, now = (report.node, report.proxy_id, report.service), self._clock.now()
         known, owner = self._proxies.get(key), Owner(accessor, report.service)
         if known is None:
@@ -165,7 +167,7 @@ class ProxyReports:
         self._paths.add(report, owner, now)
         self._observed.add(report.edges, key, owner, calls, now)
         self._silent.add(report, owner, now)
-        samples = self._sampler.samples(report, owner, calls, now)
+        samples = self._sampler.samples(report, calls)
         self._services.add(samples, owner, period_of(report.seconds, now=now))
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL, report.trust)
@@ -200,7 +202,6 @@ class ProxyReports:
         self._breakdown.expire(now=now)
         self._paths.expire(now=now)
         self._silent.expire(now=now)
-        self._sampler.expire(now=now)
         self._services.expire(now=now)
         self._all_rows.clear()
         self._all_services = None

@@ -9,30 +9,28 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from lictor.connect.traffic.telemetry import EdgeCount, ProxyReport, RouteCount
-from lictor.registry.limits.shared_table import SharedTable
-from lictor.registry.limits.shares import Owner
 
 from .permitted_calls import PermittedCalls
-from .table import WINDOW, Series, SeriesKey, series_key
+from .table import Series, SeriesKey, series_key
 from .time_series import Sample
-
-MAX_REDIRECTS: Final = 10_000
 
 
 class ServiceKey(NamedTuple):
     """Identifies a series of a service."""
 
     service: str
-    part: Literal["inbound", "outbound", "subset"]
+    part: Literal["inbound", "outbound", "subset", "forwarded"]
     subset: str = ""
     datacenter: str = ""
+    target: str = ""
+    """For ``forwarded``, the other service that got the calls."""
 
 
 class Sampler:
-    """Turns reports into samples, and remembers enough to count each call at only one end."""
+    """Turns reports into samples, in which each call counts at only one end."""
 
     def __init__(
         self,
@@ -43,21 +41,15 @@ class Sampler:
         self._has_requests = has_requests
         self._edges = edges
         self._has_proxy = has_proxy
-        self._redirects: SharedTable[tuple[str, str], float] = SharedTable(MAX_REDIRECTS)
-        """Until when a caller reaches a service by another name, which its edge then has."""
 
-    def samples(
-        self, report: ProxyReport, owner: Owner, calls: PermittedCalls, now: float
-    ) -> dict[ServiceKey, Sample]:
+    def samples(self, report: ProxyReport, calls: PermittedCalls) -> dict[ServiceKey, Sample]:
         """The samples of a valid report, which the edges already include."""
         samples: dict[ServiceKey, Sample] = defaultdict(Sample)
         routes = list(filter(self._is_counted, report.routes or ()))
         for route in routes:
-            if route.service not in {"", route.destination}:
-                self._redirects.put((report.service, route.service), now + WINDOW, owner)
             for key in _route_keys(route, report.service, calls):
                 _add(samples[key], route)
-        routed = {each.destination for each in routes}
+        routed = {each.service or each.destination for each in routes}
         for edge in filter(self._is_counted, report.edges):
             if edge.direction == "inbound":
                 self._add_received(samples, edge, calls)
@@ -76,8 +68,8 @@ class Sampler:
     ) -> None:
         ends, callee = (edge.source, edge.destination), ServiceKey(edge.destination, "inbound")
         other_end = (*ends, edge.protocol, "outbound")
-        is_reported = other_end in self._edges or ends in self._redirects.rows
-        is_new = (own := self._edges.get(series_key(edge))) is None or len(own.slots) == 1
+        is_reported = other_end in self._edges
+        is_new = (series := self._edges.get(series_key(edge))) is None or len(series.slots) == 1
         is_expected = is_new and self._has_proxy(edge.source)
         corrected = [ServiceKey(edge.source, "outbound")] if is_reported else []
         if (is_reported or is_expected) and calls.admits(*ends):
@@ -91,20 +83,21 @@ class Sampler:
             samples[key].failures += unseen
             samples[key].denied += edge.denied
 
-    def expire(self, *, now: float) -> None:
-        """Forget the redirects that were not reported within the window."""
-        self._redirects.remove_if(lambda until: now >= until)
-
 
 def _route_keys(route: RouteCount, source: str, calls: PermittedCalls) -> Iterator[ServiceKey]:
-    """A request counts for the service that was called, and for the one that it was sent to."""
+    """A request counts for the service that got it. The one that was called only forwards it."""
+    is_forwarded = route.service not in {"", route.destination}
+    datacenter = "" if route.datacenter == calls.datacenter else route.datacenter
     if route.service and calls.reaches(route.service):
-        datacenter = "" if route.datacenter == calls.datacenter else route.datacenter
         yield ServiceKey(route.service, "subset", route.subset, datacenter)
-        if route.service != route.destination and not datacenter:
+        if is_forwarded and not datacenter:
             yield ServiceKey(route.service, "inbound")
     is_unrouted = route.destination == source and not route.service  # a gateway's own response
-    if not is_unrouted and calls.uses_routes_of(route.destination):
+    if is_unrouted or not calls.uses_routes_of(route.destination):
+        return
+    if is_forwarded:
+        yield ServiceKey(route.destination, "forwarded", "", datacenter, route.service)
+    else:
         yield ServiceKey(route.destination, "inbound")
 
 

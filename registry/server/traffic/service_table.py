@@ -44,6 +44,7 @@ MAX_SERIES: Final = 10_000
 """A series is in the share of the service that reported it first."""
 
 MAX_CHARTED_SUBSETS: Final = 16
+"""Of one service. As many of the services that it forwards to are charted."""
 
 MAX_AGE: Final = 15.0
 """Seconds for which a series has the figures of its last report, which makes a read cheap."""
@@ -119,7 +120,7 @@ def summarize_services(
     services = []
     for name, keys in groupby(metered(ordered(reading.series)), attrgetter("service")):
         totals: dict[str, TrafficFigures] = {}
-        subsets = []
+        subsets, forwarded = [], []
         for key in keys:
             series = reading.series[key]
             found = series.figures
@@ -127,15 +128,18 @@ def summarize_services(
                 found = last_minute(series, key.subset, key.datacenter, now=reading.now)
             if found and key.part == "subset":
                 subsets.append(found)
+            elif found and key.part == "forwarded":
+                forwarded.append(replace(found, service=key.target))
             elif found:
                 totals[key.part] = found
-        if totals or subsets:
+        if totals or subsets or forwarded:
             services.append(
                 ServiceFigures(
                     service=name,
                     inbound=totals.get("inbound"),
                     outbound=totals.get("outbound"),
                     subsets=tuple(subsets),
+                    forwarded=tuple(forwarded),
                     open=open_to.get(name, 0),
                 )
             )
@@ -149,19 +153,30 @@ def history_of(reading: Reading, service: str, *, wall: float) -> TrafficHistory
 
     def chart(key: ServiceKey) -> TrafficSeries | None:
         spend(len(steps))
-        return over_time(series[key], key.subset, key.datacenter, steps) if key in series else None
+        if key not in series:
+            return None
+        return replace(
+            over_time(series[key], key.subset, key.datacenter, steps), service=key.target
+        )
 
-    subsets = ordered(
-        (key for key in metered(series) if key[:2] == (service, "subset")),
-        key=lambda key: -min(step_of(series[key].updated), steps.stop - 1),
-    )
-    oldest_first = sorted(subsets[:MAX_CHARTED_SUBSETS], key=lambda key: (series[key].began, key))
+    def newest_first(part: str) -> list[ServiceKey]:
+        return ordered(
+            (key for key in metered(series) if key[:2] == (service, part)),
+            key=lambda key: -min(step_of(series[key].updated), steps.stop - 1),
+        )
+
+    def charts(keys: list[ServiceKey]) -> tuple[TrafficSeries, ...]:
+        oldest_first = sorted(keys[:MAX_CHARTED_SUBSETS], key=lambda key: (series[key].began, key))
+        return tuple(filter(None, map(chart, oldest_first)))
+
+    subsets, forwarded = newest_first("subset"), newest_first("forwarded")
     return TrafficHistory(
         end=round(wall - reading.now + steps.stop * STEP, 1),
         step=STEP,
         steps=len(steps),
-        truncated=reading.truncated or len(subsets) > MAX_CHARTED_SUBSETS,
+        truncated=reading.truncated or max(len(subsets), len(forwarded)) > MAX_CHARTED_SUBSETS,
         inbound=chart(ServiceKey(service, "inbound")),
         outbound=chart(ServiceKey(service, "outbound")),
-        subsets=tuple(filter(None, map(chart, oldest_first))),
+        subsets=charts(subsets),
+        forwarded=charts(forwarded),
     )

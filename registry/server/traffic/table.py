@@ -139,8 +139,8 @@ def per_second(requests: int, *, began: float, updated: float, now: float) -> fl
 def has_recovered(periods: Sequence[tuple[float, float, float]], *, now: float) -> bool:
     """Whether the failures came in one run, as while a stack starts, and calls have worked since.
 
-    Each period has its end, its requests and its failures. One without requests counts if it is
-    the last, because it is reported only while something is open.
+    Each period has its end, its requests, and its failures and denials. One without requests
+    counts if it is the last, because it is reported only while something is open.
     """
     busy = [*(it for it in periods[:-1] if it[1] or it[2]), *periods[-1:]]
     failing = [index for index, it in enumerate(busy) if it[2] > 0]
@@ -212,7 +212,7 @@ def _edge(
             failures = max(failures, min(lost, requests - denied))
             sent, received = max(sent, taken), max(received, returned)  # Envoy misses some
     ends = (
-        [(it.opened + SLOT, it.counts[0], it.counts[1]) for it in end.slots]
+        [(it.opened + SLOT, it.counts[0], it.counts[1] + it.counts[2]) for it in end.slots]
         for end in (outbound, inbound)
         if end
     )
@@ -235,7 +235,7 @@ def _edge(
         total=series.total,
         latencies=tuple(latencies),
         fine_latencies=summed(slot.fine for slot in series.slots),
-        recovered=failures > 0 and not denied and all(recoveries),
+        recovered=failures + denied > 0 and all(recoveries),
         open=max(opened.get((*key, end), 0) for end in ("outbound", "inbound")),
     )
     return with_percentiles(edge)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable, Sequence
+from operator import add
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -158,7 +159,8 @@ def last_minute(
     began = max(series.began, first * STEP)
     after = step_of(series.updated) + 2
     ends = (step * STEP for step in range(after - len(values) // _WIDTH, after))
-    periods = zip(ends, values[_REQUESTS::_WIDTH], values[_FAILURES::_WIDTH], strict=True)
+    unsuccessful = map(add, values[_FAILURES::_WIDTH], values[_DENIED::_WIDTH], strict=True)
+    periods = zip(ends, values[_REQUESTS::_WIDTH], unsuccessful, strict=True)
     return TrafficFigures(
         subset=subset,
         datacenter=datacenter,
@@ -170,7 +172,7 @@ def last_minute(
         success_rate=success_rate(requests, failures, denied),
         p95=series.p95,
         usual_p95=series.usual_p95,
-        recovered=failures > 0 and not denied and has_recovered(list(periods), now=now),
+        recovered=failures + denied > 0 and has_recovered(list(periods), now=now),
     )
 
 

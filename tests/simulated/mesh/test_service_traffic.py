@@ -80,13 +80,53 @@ async def test_a_call_counts_once_and_a_denied_caller_is_not_believed(cluster):
 
 
 @simulated(1)
-async def test_a_redirected_call_counts_for_both_services(cluster):
+async def test_a_redirected_call_counts_for_the_service_that_got_it(cluster):
     await register(cluster, "old", "new")
     for _ in range(4):
         await report(cluster, sent("web", "old", 10, to="new"), received("web", "new", 10))
         await asyncio.sleep(5)
-    for name in ("old", "new"):
-        assert counts((await figures(cluster, name))["Inbound"]) == (40, 0, 0)
+    assert counts((await figures(cluster, "new"))["Inbound"]) == (40, 0, 0)
+    old = await figures(cluster, "old")
+    assert "Inbound" not in old
+    assert [(it["Service"], it["Requests"]) for it in old["Forwarded"]] == [("new", 40)]
+    edges = (await cluster.get("s0", "/v1/lictor/traffic"))["Edges"]
+    assert [(it["Destination"], it["Requests"]) for it in edges] == [("new", 40)]
+
+
+@simulated(1)
+async def test_a_split_with_another_service_counts_each_request_once(cluster):
+    await register(cluster, "web", "api", "canary")
+    here, there = sent("web", "api", 20), sent("web", "api", 20, to="canary", seconds=1, Failures=5)
+    whole = sent("web", "api", 40, Failures=5) | {"Routes": here["Routes"] + there["Routes"]}
+    for _ in range(20):
+        await asyncio.sleep(5)
+        await report(cluster, received("web", "api", 20), received("web", "canary", 20), whole)
+    edges = (await cluster.get("s0", "/v1/lictor/traffic"))["Edges"]
+    found = [(it["Destination"], round(it["Rate"], 1), it["SuccessRate"]) for it in edges]
+    assert found == [("api", 4, 1), ("canary", 4, 0.75)]
+    rates = [(await figures(cluster, name))["Inbound"]["Rate"] for name in ("api", "canary")]
+    assert rates == pytest.approx([4, 4], rel=0.02)
+    assert (await figures(cluster, "web"))["Outbound"]["Rate"] == pytest.approx(8, rel=0.02)
+    history = await cluster.get("s0", f"{HISTORY}/api")
+    (line,) = history["Forwarded"]
+    assert line["Service"] == "canary"
+    assert (history["Inbound"]["Rate"][-1], line["Rate"][-1]) == pytest.approx((4, 4), rel=0.02)
+
+
+@simulated(1)
+async def test_denials_are_over_once_calls_have_succeeded_since(cluster):
+    async def recovered():
+        (edge,) = (await cluster.get("s0", "/v1/lictor/traffic"))["Edges"]
+        parts = (edge, (await figures(cluster, "api"))["Inbound"])
+        assert all(part["Denied"] for part in parts)
+        return [part.get("Recovered", False) for part in parts]
+
+    await register(cluster, "web", "api")
+    for denied, reports, expected in ((10, 4, False), (0, 6, True), (1, 1, False)):
+        for _ in range(reports):
+            await report(cluster, sent("web", "api", 10), received("web", "api", 10, Denied=denied))
+            await asyncio.sleep(5)
+        assert await recovered() == [expected, expected]
 
 
 @simulated(1)
