@@ -28,7 +28,9 @@ class KeyMatch(Record, frozen=True, kw_only=True):
     key: str
     """A key whose name or value has the text."""
     excerpt: str
-    """The value around the match; its start if only the key matches."""
+    """The value around the match; its start if only the key matches. A private key in it is
+    replaced by ``(private key, hidden)``.
+    """
 
 
 class KeySearch(Record, frozen=True, kw_only=True):
@@ -38,6 +40,24 @@ class KeySearch(Record, frozen=True, kw_only=True):
     """What this part of the search found, in key order."""
     next: str
     """The key at which the search continues; empty at the end."""
+
+
+class KeyLock(Record, frozen=True, kw_only=True):
+    """A key whose lock is held."""
+
+    key: str
+    """The key's name."""
+    session: str
+    """The ID of the session that holds the lock."""
+
+
+class KeyLocks(Record, frozen=True, kw_only=True):
+    """The locked keys that the token may read."""
+
+    locks: tuple[KeyLock, ...]
+    """The first 1,000, in key order."""
+    omitted: int
+    """How many more there are."""
 
 
 RENEWAL_SPREAD: Final = 30.0

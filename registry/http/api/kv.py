@@ -41,9 +41,9 @@ from lictor.registry.model.commands.kv import (
     UnlockKey,
 )
 from lictor.registry.model.commands.log_entry import AnyCommand
-from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.kv import ListKeys, ListLocks, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.records import KVEntry
-from lictor.registry.model.responses import KeySearch
+from lictor.registry.model.responses import KeyLocks, KeySearch
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.large import LargeValue, large_value
 
@@ -58,10 +58,15 @@ route = RouteTable(
     "kv",
     {
         "keys": ("flag", "Return only the key names."),
-        "separator": ("string", "With `keys`: truncate names after the first separator."),
+        "separator": (
+            "string",
+            "With `keys`: truncate names after the first separator. Of locks, omit those names.",
+        ),
         "raw": ("flag", "Return only the raw value."),
         "text": ("string", "The text to find, in any case."),
-        "prefix": ("string", "Search only the keys with this prefix."),
+        "prefix": ("string", "Only the keys with this prefix."),
+        "session": ("string", "Only the locks of the session with this ID."),
+        "node": ("string", "Only the locks of this node's sessions."),
         "from": ("string", "The `Next` of the response before."),
         "flags": ("integer", "An opaque number stored with the value."),
         "acquire": ("string", "Acquire the key's lock for this session."),
@@ -159,6 +164,23 @@ def search_keys(request: Request) -> Ask[KeySearch]:
     query = request.query
     input_limits.NAME.check(len(query.get("text")), "text")
     return Ask(SearchKeys(query.get("prefix"), query.get("text"), query.get("from")), once=True)
+
+
+@route(
+    "GET",
+    "/v1/lictor/kv/locks",
+    acl="key:read",
+    reads=VALIDATES_OPTIONS,
+    since="lictor",
+    query=("prefix", "separator", "session", "node"),
+)
+def list_locks(request: Request) -> Ask[KeyLocks]:
+    """List the locked keys below `prefix`, each with the session that holds it."""
+    query = request.query
+    question = ListLocks(
+        query.get("prefix"), query.get("separator"), query.get("session"), query.get("node")
+    )
+    return Ask(question, once=True)
 
 
 @route(

@@ -41,3 +41,15 @@ class SearchKeys(Question, frozen=True, tag="SearchKeys"):
     text: str
     start: str = ""
     """The first key to look at: the ``next`` of the answer before."""
+
+
+class ListLocks(Question, frozen=True, tag="ListLocks"):
+    """The locked keys below a prefix. Value: a ``KeyLocks``."""
+
+    prefix: str = ""
+    separator: str = ""
+    """If set, only the keys that have none after the prefix."""
+    session: str = ""
+    """If set, only the keys of this session."""
+    node: str = ""
+    """If set, only the keys of this node's sessions."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
 from collections.abc import Callable
 from typing import Final
 
@@ -21,6 +23,17 @@ MAX_SCANNED: Final = 25_000
 
 CONTEXT: Final = 40
 """Characters of an excerpt before and after the match."""
+
+HIDDEN: Final = "(private key, hidden)"
+_PRIVATE_KEY: Final = re.compile(
+    r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY[A-Z ]{0,10}-----.*?(-----END [A-Z0-9 ]{0,60}-----|\Z)",
+    re.DOTALL,
+)
+_KEY_SET: Final = re.compile(
+    r'("JWKS": ?")((?:[A-Za-z0-9+/]{4})++(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?)'
+)
+"""The key set of a ``jwt-provider``, as base64."""
+_SECRET_MEMBER: Final = re.compile(rb'"[dk]"\s*:')
 
 
 def _search_readable(view: View, caller: Caller, question: SearchKeys, _: Matches) -> KeySearch:
@@ -48,12 +61,23 @@ def search_keys(
         if size:
             spend(size)
         text = value.decode(errors="replace")
-        at = text.lower().find(search_text)
-        if at >= 0 or search_text in key[len(prefix) :].lower():
-            matches.append(KeyMatch(key=key, excerpt=_excerpt(text, max(at, 0), len(search_text))))
+        in_value = search_text in text.lower()
+        if in_value or search_text in key[len(prefix) :].lower():
+            matches.append(
+                KeyMatch(key=key, excerpt=_excerpt(text, search_text if in_value else ""))
+            )
     return KeySearch(matches=tuple(matches), next="")
 
 
-def _excerpt(text: str, at: int, length: int) -> str:
+def _excerpt(value: str, found: str) -> str:
+    """The text around ``found``. Private keys go first, since no reader can mask a part of one."""
+    text = _KEY_SET.sub(_masked_key_set, _PRIVATE_KEY.sub(HIDDEN, value))
+    at, length = text.lower().find(found), len(found)
+    if at < 0:  # the match is within a private key
+        at, length = text.find(HIDDEN), len(HIDDEN)
     start, end = max(at - CONTEXT, 0), at + length + CONTEXT
     return ("…" if start else "") + text[start:end] + ("…" if end < len(text) else "")
+
+
+def _masked_key_set(match: re.Match[str]) -> str:
+    return match[1] + HIDDEN if _SECRET_MEMBER.search(b64decode(match[2])) else match[0]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
+from random import Random
 from urllib.parse import urlencode
 
 import pytest
@@ -64,3 +66,22 @@ async def test_a_hidden_key_is_neither_a_match_nor_the_next_one(agent, monkeypat
     view, readable = View(agent.server.machine.state), {"app/host", "db/long"}
     found = kv_search.search_keys(view, SearchKeys("", "db"), readable.__contains__)
     assert ([match.key for match in found.matches], found.next) == (["app/host"], "db/long")
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_no_excerpt_has_a_part_of_a_private_key(agent, seed):
+    rng = Random(seed)
+    body = b64encode(rng.randbytes(96)).decode()
+    key_set = b64encode(json.dumps({"keys": [{"k": body}]}).encode()).decode()
+    pem = f"-----BEGIN EC PRIVATE KEY-----\n{body}\n"
+    values = (f"İİİ key = {pem}-----END EC PRIVATE KEY-----\nnext", pem, f'{{"JWKS": "{key_set}"}}')
+    parts = {text[at : at + 6] for text in (body, key_set) for at in range(len(text) - 5)}
+    for value in values:
+        agent.server.apply(SetKey("tls/secret", value.encode()))
+        starts = rng.sample(range(len(value) - 3), 20)
+        for text in ("secret", value[-3:], *(value[at : at + 3] for at in starts)):
+            (match,) = (await search(agent, text=text, prefix="tls/"))["Matches"]
+            assert not any(part in match["Excerpt"] for part in parts), text
+    agent.server.apply(SetKey("tls/secret", values[0].encode()))
+    (match,) = (await search(agent, text="END", prefix="tls/"))["Matches"]
+    assert match["Excerpt"] == f"İİİ key = {kv_search.HIDDEN}\nnext"
