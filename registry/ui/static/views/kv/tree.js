@@ -1,11 +1,13 @@
 /** The tree of keys. A folder is read when it is opened, some hundred names at a time. */
 
+import { badge } from "../../components/badges.js";
 import { icon } from "../../components/icons.js";
 import { button } from "../../components/page.js";
 import { failure, loading } from "../../components/states.js";
 import { h, patch, replace } from "../../core/dom.js";
 import * as sources from "../../core/sources.js";
 import { watch } from "../../core/watch.js";
+import { locks } from "./locks.js";
 import { addressOf, isFolder } from "./store.js";
 
 const STEP = 200;
@@ -22,9 +24,25 @@ const opened = new Set();
  */
 export function tree(signal, prefix, current, whenEmpty) {
   const [list, end] = [h("ul", { class: "tree" }), h("div", {}, loading())];
-  /** @type {Map<string, {element: HTMLElement, gone: AbortController}>} */
+  /** @type {Map<string, {element: HTMLElement, mark: HTMLElement, gone: AbortController}>} */
   const rows = new Map();
   let reading = new AbortController();
+  /** @type {Set<string>} */
+  let locked = new Set();
+  const lockNote = h("div");
+
+  function markLocks() {
+    for (const [name, { mark }] of rows) patch(mark, locked.has(name) && badge("locked", "info"));
+  }
+
+  /** @param {import("./locks.js").Locks | Unavailable | null} found */
+  function onLocks(found) {
+    const isKnown = found !== null && "Locks" in found;
+    locked = new Set(isKnown ? found.Locks.map((lock) => lock.Key) : []);
+    markLocks();
+    const isComplete = isKnown && !found.Omitted;
+    patch(lockNote, !isComplete && rows.size > 0 && h("p", { class: "tree-note hint" }, "Not every lock is marked."));
+  }
 
   /** @param {string[]} names */
   function showRows(names) {
@@ -41,11 +59,12 @@ export function tree(signal, prefix, current, whenEmpty) {
         next = next?.nextSibling ?? null;
         continue;
       }
-      const gone = new AbortController();
-      const element = item([signal, gone.signal], name, name.slice(prefix.length), current);
-      rows.set(name, { element, gone });
+      const [gone, mark] = [new AbortController(), h("span")];
+      const element = item([signal, gone.signal], name, name.slice(prefix.length), current, mark);
+      rows.set(name, { element, mark, gone });
       list.insertBefore(element, next);
     }
+    markLocks();
   }
 
   /** @param {number} limit */
@@ -71,7 +90,8 @@ export function tree(signal, prefix, current, whenEmpty) {
   }
 
   follow(STEP);
-  return h("div", {}, list, end);
+  watch(locks({ prefix, separator: "/" }), signal, onLocks, () => onLocks(null));
+  return h("div", {}, list, end, lockNote);
 }
 
 /**
@@ -79,13 +99,15 @@ export function tree(signal, prefix, current, whenEmpty) {
  * @param {string} name
  * @param {string} label
  * @param {string} current
+ * @param {HTMLElement} mark Follows the label.
  */
-function item(signals, name, label, current) {
+function item(signals, name, label, current, mark) {
   const anchor = h(
     "a",
     { href: addressOf(name), "aria-current": name === current && "page" },
     icon(isFolder(name) ? "kv" : "key"),
     h("span", {}, label),
+    mark,
   );
   if (!isFolder(name)) return h("li", {}, h("div", { class: "tree-row" }, anchor));
 
