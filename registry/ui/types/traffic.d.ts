@@ -69,6 +69,8 @@ interface Traffic {
 }
 
 interface TrafficFigures {
+  /** In `Forwarded`: the service that got the calls. */
+  Service?: string;
   Recovered?: boolean;
   Subset?: string;
   Datacenter?: string;
@@ -87,6 +89,7 @@ interface ServiceFigures {
   Inbound?: TrafficFigures;
   Outbound?: TrafficFigures;
   Subsets?: TrafficFigures[];
+  Forwarded?: TrafficFigures[];
   Open?: number;
 }
 
@@ -98,6 +101,7 @@ interface ServiceTraffic {
 }
 
 interface TrafficSeries {
+  Service?: string;
   Subset?: string;
   Datacenter?: string;
   Protocol: string;
@@ -131,6 +135,7 @@ interface TrafficHistory {
   Inbound?: TrafficSeries;
   Outbound?: TrafficSeries;
   Subsets?: TrafficSeries[];
+  Forwarded?: TrafficSeries[];
   Changes?: ConfigChange[];
   Versions?: Record<string, string>;
   Rollouts?: Rollout[];

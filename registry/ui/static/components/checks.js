@@ -1,6 +1,7 @@
 /** Health checks with their output, the worst first. */
 
 import { h } from "../core/dom.js";
+import { truncate } from "../core/format.js";
 import { badge, countChecks, mono, severity, toneOf } from "./badges.js";
 import { nested, remaining } from "./fields.js";
 import { sortBy } from "./table.js";
@@ -17,6 +18,25 @@ const SHOWN = [
   "Type",
   "Notes",
   "Output",
+];
+
+/** @param {Check[]} checks */
+const worstFirst = (checks) => sortBy(checks, (check) => severity(countChecks([check])));
+
+/** @param {Check[]} checks */
+export const worstFailing = (checks) => worstFirst(checks.filter((check) => check.Status !== "passing")).at(0);
+
+/** @param {Check} check */
+export const messageOf = ({ Output, Notes, Name }) => truncate(Output.trim() || Notes || Name, 120);
+
+/**
+ * The checks that decide whether an instance gets calls: its own, its node's and its sidecar's.
+ * @param {Instance} instance
+ * @param {Instance | undefined} sidecar
+ */
+export const checksOf = (instance, sidecar) => [
+  ...instance.Checks,
+  ...(sidecar?.Checks.filter((check) => check.ServiceID) ?? []),
 ];
 
 /** @param {Check[]} checks */
@@ -44,5 +64,5 @@ export function checkList(checks) {
       nested(remaining(check, SHOWN)),
       check.Output && h("pre", { class: "output", tabindex: 0 }, check.Output),
     );
-  return h("ul", { class: "card items" }, sortBy(checks, (check) => severity(countChecks([check]))).map(item));
+  return h("ul", { class: "card items" }, worstFirst(checks).map(item));
 }

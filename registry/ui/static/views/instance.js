@@ -1,7 +1,7 @@
 /** One instance of a service: its checks, its sidecar and its upstreams. */
 
 import { address, countChecks, health, metadata, mono, tags } from "../components/badges.js";
-import { checkList } from "../components/checks.js";
+import { checkList, checksOf } from "../components/checks.js";
 import { otherColumn, otherFacts } from "../components/fields.js";
 import { live } from "../components/live.js";
 import { facts, heading, link, section } from "../components/page.js";
@@ -70,7 +70,7 @@ export function instance(signal, name, node, id) {
       ];
       return [
         facts(
-          ["Health", health(countChecks(found.Checks))],
+          ["Health", health(countChecks(checksOf(found, sidecar)))],
           ["Address", [address(addressOf(found)), " ", openMark(found)]],
           ["Node", link(node, to(["nodes", node]))],
           sidecar && ["Sidecar", instanceLink(node, sidecar.Service)],

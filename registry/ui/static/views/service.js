@@ -1,26 +1,27 @@
 /** One service: its tabs, and its instances. */
 
 import { address, badge, countChecks, health, severity, tags, worst } from "../components/badges.js";
+import { checksOf, messageOf, worstFailing } from "../components/checks.js";
 import { live, once } from "../components/live.js";
 import { heading, link, linkButton, tabs } from "../components/page.js";
 import { empty } from "../components/states.js";
 import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
 import { read } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { hostPort, truncate } from "../core/format.js";
+import { hostPort } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import { settings } from "../core/session.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { dns } from "./dns.js";
 import { timeline } from "./history/timeline.js";
-import { intentionsOf } from "./intentions/list.js";
+import { intentionsOf } from "./intentions/service.js";
 import { maintenanceButton, maintenanceOf } from "./maintenance.js";
 import { routing } from "./routing.js";
 import { instanceLink } from "./services.js";
 import { statusHeader } from "./status/header.js";
 import { OPEN } from "./status/rows.js";
-import { tap } from "./tap.js";
+import { tap } from "./tap/page.js";
 import { serviceTopology } from "./topology/page.js";
 import { traffic } from "./traffic.js";
 
@@ -123,7 +124,7 @@ function instances(signal, name) {
       const sidecarOf = sidecarFinder(proxies);
       const all = found.map((each) => {
         const sidecar = sidecarOf(each);
-        const checks = [...each.Checks, ...(sidecar?.Checks.filter((check) => check.ServiceID) ?? [])];
+        const checks = checksOf(each, sidecar);
         return {
           ...each,
           sidecar,
@@ -131,7 +132,7 @@ function instances(signal, name) {
           isPod: Boolean(each.Service.Meta?.["pod-name"]),
           version: each.Service.Meta?.version ?? "",
           counts: countChecks(checks),
-          failing: checks.find((check) => check.Status !== "passing"),
+          failing: worstFailing(checks),
         };
       });
       const rows = matching(
@@ -164,10 +165,7 @@ function instances(signal, name) {
           ...(all.some((row) => row.version) ? [version] : []),
           {
             name: "Health",
-            cell: ({ counts, failing }) => [
-              health(counts),
-              failing && h("p", { class: "hint" }, truncate(failing.Output || failing.Notes || failing.Name, 120)),
-            ],
+            cell: ({ counts, failing }) => [health(counts), failing && h("p", { class: "hint" }, messageOf(failing))],
             sort: (row) => severity(row.counts),
           },
           {

@@ -26,9 +26,14 @@ export const serviceLink = (name) => link(visible(name), to(["services", name]))
  * @param {string} node
  * @param {{Service: string, ID: string}} service
  */
-export function instanceLink(node, { Service, ID }, text = ID) {
-  return link(text, to(["services", Service, "instances", node, ID, "health-checks"]));
-}
+export const instanceAddress = (node, { Service, ID }) =>
+  to(["services", Service, "instances", node, ID, "health-checks"]);
+
+/**
+ * @param {string} node
+ * @param {{Service: string, ID: string}} service
+ */
+export const instanceLink = (node, service, text = service.ID) => link(text, instanceAddress(node, service));
 
 /** @param {Row} row */
 function health({ counts, alerts, jobs, jobNoun, figures, InstanceCount, ChecksPassing }) {

@@ -140,7 +140,7 @@ export function traffic(signal, name) {
                 ),
               ),
             ]
-          : !(past && "End" in past && (past.Inbound || past.Outbound)) &&
+          : !(past && "End" in past && (past.Inbound || past.Outbound || past.Forwarded)) &&
             empty(
               `No traffic was counted in the last ${subsets.Window} seconds`,
               "Only calls through the mesh are counted. Send one through a sidecar or a gateway.",

@@ -6,7 +6,7 @@ import { notice } from "../../components/states.js";
 import { h } from "../../core/dom.js";
 import { clock, duration, percent, rate } from "../../core/format.js";
 import { to } from "../../core/location.js";
-import { subsetName, versionOf } from "./release.js";
+import { forwardedName, subsetName, versionOf } from "./release.js";
 
 /** @typedef {import("../../components/chart.js").Mark & {text: Child}} Change */
 
@@ -98,7 +98,7 @@ function changeList(changes) {
  * @returns {[main: Child, rest: Child]}
  */
 export function trafficCharts(history, resolver) {
-  const { Inbound, Outbound, Subsets = [], Steps, Step, End, Truncated } = history;
+  const { Inbound, Outbound, Subsets = [], Forwarded = [], Steps, Step, End, Truncated } = history;
   const axis = { end: End, step: Step, marks: changesOf(history, resolver) };
   const names = new Map(Object.entries(history.Versions ?? {}));
   const versions = (Subsets.some((each) => each.Subset || each.Datacenter) ? Subsets : []).map((each, index) => ({
@@ -106,9 +106,19 @@ export function trafficCharts(history, resolver) {
     name: subsetName(null, { ...each, Subset: names.get(each.Subset ?? "") ?? versionOf(resolver, each.Subset ?? "") }),
     style: lineStyle(index),
   }));
-  /** @type {(series: TrafficSeries | undefined, style: string) => typeof versions} */
-  const total = (series, style) => (series ? [{ ...series, name: "All calls", style }] : []);
-  const incoming = [...total(Inbound, versions.length ? "series-total" : lineStyle(0)), ...versions];
+  const others = Forwarded.map((each, index) => ({
+    ...each,
+    name: `Sent on to ${forwardedName(each)}`,
+    style: lineStyle(Math.max(versions.length, 1) + index),
+  }));
+  /** @type {(series: TrafficSeries | undefined, style: string, name?: string) => typeof versions} */
+  const total = (series, style, name = "All calls") => (series ? [{ ...series, name, style }] : []);
+  const received = total(
+    Inbound,
+    versions.length ? "series-total" : lineStyle(0),
+    others.length ? "Received" : undefined,
+  );
+  const incoming = [...received, ...versions, ...others];
   const start = Steps ? `began to count at ${clock(End - Steps * Step)}` : "has only just begun to count";
   const [first, second] = [
     Steps > 0 && incoming.length > 0 && charts("Incoming calls, last 15 minutes", axis, incoming),
@@ -117,7 +127,7 @@ export function trafficCharts(history, resolver) {
   const main = [
     Truncated && notice("warn", "Some lines may be missing, because there are more than the leader keeps."),
     first,
-    Steps < ALL_STEPS && (Inbound || Outbound) && h("p", { class: "hint" }, `The current leader ${start}.`),
+    Steps < ALL_STEPS && (incoming.length > 0 || Outbound) && h("p", { class: "hint" }, `The current leader ${start}.`),
   ];
   return [main, [axis.marks.length > 0 && changeList(axis.marks), second]];
 }

@@ -10,8 +10,9 @@ import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { isTCP, total } from "../topology/traffic.js";
 import { findingsByService } from "./findings.js";
-import { leftBehind, problemsOf, readEvidence } from "./problems.js";
-import { rolloutOf, targetName, versionOf, weightsOf } from "./release.js";
+import { checkProblem, unhealthyInstances, unhealthySidecars } from "./instances.js";
+import { leftBehind, problemsOf, readEvidence, worstFirst } from "./problems.js";
+import { forwardedName, rolloutOf, targetName, versionOf, weightsOf } from "./release.js";
 import { successTone } from "./symptoms.js";
 
 const MAX_EXPANDED = 3;
@@ -69,6 +70,14 @@ function traffic(name, { figures, protocol, edges }) {
     protocol && ["Protocol", protocol.Declared ?? "tcp"],
   ];
 }
+
+/**
+ * The calls by the service's name that other services got.
+ * @param {ServiceFigures | undefined} figures
+ * @returns {Parameters<typeof facts>}
+ */
+const forwarded = (figures) =>
+  (figures?.Forwarded ?? []).slice(0, MAX_TARGETS).map((each) => [`Sent on to ${forwardedName(each)}`, load(each)]);
 
 /**
  * @param {string} name
@@ -159,20 +168,29 @@ export function statusHeader(signal, name, { collapsed }) {
   const chain = { ...sources.chain(name), poll: 5, background: true, fallback: null };
   const element = live(
     signal,
-    [evidence, sources.findings, chain, sources.releaseEntry("resolver", name), sources.releaseEntry("splitter", name)],
-    (found, diagnosis, routes, resolver, splitter) => {
+    [
+      evidence,
+      sources.findings,
+      chain,
+      sources.releaseEntry("resolver", name),
+      sources.releaseEntry("splitter", name),
+      unhealthyInstances(name),
+      unhealthySidecars(name),
+    ],
+    (found, diagnosis, routes, resolver, splitter, instances, proxies) => {
       const known = found && "window" in found ? found : null;
       const findings = findingsByService(diagnosis).get(name) ?? [];
       const left = known && routes && resolver ? leftBehind(known.subsets, routes.Chain, resolver) : [];
       const isAbandoned = findings.some((each) => each.code === "rollout-abandoned");
       const rows = [
         ...(known ? traffic(name, known) : []),
+        ...forwarded(known?.figures),
         ...release(name, routes?.Chain, resolver, splitter, isAbandoned),
       ];
       return [
         h("div", { class: "stack" }, rows.some(Boolean) && facts(...rows)),
         problemList(
-          [...problemsOf(name, findings, known, resolver), ...left],
+          worstFirst([...checkProblem(instances, proxies), ...problemsOf(name, findings, known, resolver), ...left]),
           collapsed && !known?.protocol?.Problem ? 0 : MAX_EXPANDED,
         ),
         found && "code" in found && found.code !== "permission-denied" && noFigures(found),

@@ -1,7 +1,7 @@
 /** Explains what is wrong with one service, from the doctor's findings and from its traffic. */
 
 import { read } from "../../core/api.js";
-import { count, duration, number, percent, visible } from "../../core/format.js";
+import { clock, count, duration, number, percent, visible } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { isTCP, OUTSIDE } from "../topology/traffic.js";
@@ -19,6 +19,52 @@ import { deadEnds, readTargets } from "./targets.js";
 
 /** Seconds before the newest denial within which another one is recent. */
 const RECENT = 60;
+/** Each takes a request. */
+const MAX_EXPLAINED = 10;
+const ALLOW_LABEL = "lictor.allow";
+
+/**
+ * The recent denials at one end, newest first. `now` is what the intentions decide at present, if that is known.
+ * @param {Query} end
+ * @param {AbortSignal} signal
+ */
+async function readDenials(end, signal) {
+  const flows = (await read(sources.denials(end), signal)).toSorted((a, b) => b.LastSeen - a.LastSeen);
+  /** @type {(Flow & {now: IntentionExplanation | null})[]} */
+  const denials = [];
+  for (const flow of flows.filter((each) => each.LastSeen >= flows[0].LastSeen - RECENT)) {
+    denials.push({ ...flow, now: denials.length < MAX_EXPLAINED ? await readDecision(flow, signal) : null });
+  }
+  return denials;
+}
+
+/**
+ * The present decision on the calls of `flow`; null if it depends on what a flow lacks: the port, the headers or
+ * the exact path.
+ * @param {Flow} flow
+ * @param {AbortSignal} signal
+ */
+async function readDecision(flow, signal) {
+  if (flow.Rule?.includes(ALLOW_LABEL)) return null;
+  /** @type {Source<(IntentionExplanation & {Layer?: number}) | null>} */
+  const source = { ...sources.explanation(callOf(flow)), fallback: null };
+  const decision = await read(source, signal);
+  return decision?.Layer === 4 ? decision : null;
+}
+
+/** @param {Flow} flow */
+const callOf = ({ Source: source, Destination: destination, Method: method, Path: path }) => ({
+  source,
+  destination,
+  method,
+  path,
+});
+
+/** @param {Problem[]} problems Their order stays within a tone. */
+export function worstFirst(problems) {
+  const rank = (/** @type {Problem} */ { tone }) => ["warn", "bad"].indexOf(tone);
+  return problems.toSorted((a, b) => rank(b) - rank(a));
+}
 
 /**
  * The figures of a service. If they show a symptom, also what may explain it: the doctor knows only the
@@ -44,8 +90,8 @@ export async function readEvidence(name, signal) {
       has("failing", true) || isTCP(Services[0]?.Inbound ?? Services[0]?.Outbound ?? {})
         ? (await read({ ...sources.traffic, query: { service: name } }, signal)).Edges
         : [],
-    deniedCallers: has("denied", false) ? await read(sources.denials({ destination: name }), signal) : [],
-    deniedCalls: has("denied", true) ? await read(sources.denials({ source: name }), signal) : [],
+    deniedCallers: has("denied", false) ? await readDenials({ destination: name }, signal) : [],
+    deniedCalls: has("denied", true) ? await readDenials({ source: name }, signal) : [],
   };
 }
 
@@ -103,7 +149,7 @@ export function dockerProblems(checks) {
       return /** @type {Problem} */ ({ tone: isOpen ? "bad" : "warn", title, cause: line });
     });
   });
-  return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return worstFirst(problems);
 }
 
 /**
@@ -163,6 +209,10 @@ function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, res
       link: ["Charts and changes", to(["services", name, "traffic"])],
     };
   }
+  if (kind === "failing-target") {
+    const cause = `${number(part.Failures)} of ${count(part.Requests, unitOf(part))} failed in the last minute`;
+    return { tone, title, cause, link: open(part.Service ?? name) };
+  }
   const [amount, verb, outcome] =
     kind === "denied" ? [part.Denied, "were denied", kind] : [part.Failures, "failed", "failed"];
   return {
@@ -177,24 +227,32 @@ function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, res
 }
 
 /**
- * The causes of a symptom. `isFound` says whether a finding of the doctor states the same.
+ * The causes of a symptom. `isFound` says whether a finding of the doctor states the same, and `isOver`
+ * that the cause is gone.
  * @param {Symptom} symptom
  * @param {string} name
  * @param {Evidence} evidence
  * @param {ConfigEntry | null} resolver
- * @returns {(Problem & {isFound: (finding: ServiceFinding) => boolean})[]}
+ * @returns {(Problem & {isFound: (finding: ServiceFinding) => boolean, isOver?: boolean})[]}
  */
-function causes({ kind, tone, isUpstream }, name, { targets, edges, deniedCallers, deniedCalls }, resolver) {
+function causes({ kind, tone, part, isUpstream }, name, { targets, edges, deniedCallers, deniedCalls }, resolver) {
   if (kind === "denied") {
-    const flows = (isUpstream ? deniedCalls : deniedCallers).toSorted((a, b) => b.LastSeen - a.LastSeen);
-    const recent = flows.filter((each) => each.LastSeen >= flows[0].LastSeen - RECENT);
-    return recent.map(({ Source: source, Destination: destination, Method: method, Path: path, Rule }) => ({
-      tone,
-      title: `Calls from ${source} to ${destination} are denied`,
-      cause: `${path ? `${method} ${path}: ` : ""}${Rule ?? "The intentions do not allow them"}`,
-      link: explain({ source, destination, method, path }),
-      isFound: (it) => it.Subject === `${source} => ${destination}` && it.code.endsWith("-denied"),
-    }));
+    return (isUpstream ? deniedCalls : deniedCallers).map((flow) => {
+      const { Source, Destination, Method, Path, Rule, LastSeen, now } = flow;
+      const isPast = Boolean(now?.Allowed || part.Recovered);
+      const last = `The last denial was at ${clock(LastSeen)}`;
+      const cause = now?.Allowed
+        ? `The intentions allow them now. ${last}`
+        : (now?.Reason ?? (Rule ? `${last}: ${Rule}` : last));
+      return {
+        tone: isPast ? "plain" : tone,
+        title: `Calls from ${Source} to ${Destination} ${isPast ? "were" : "are"} denied`,
+        cause: `${Path ? `${Method} ${Path}: ` : ""}${cause}`,
+        link: explain(callOf(flow)),
+        isOver: now?.Allowed,
+        isFound: (it) => it.Subject === `${Source} => ${Destination}` && it.code.endsWith("-denied"),
+      };
+    });
   }
   if (isUpstream) {
     const failing = edges.filter((it) => it.Source === name && it.Failures > it.Denied && successTone(it) !== "plain");
@@ -221,18 +279,23 @@ function causes({ kind, tone, isUpstream }, name, { targets, edges, deniedCaller
 }
 
 /**
- * Errors first, causes before their symptoms, and each problem once.
+ * Causes before their symptoms, and each problem once.
  * @param {string} name
- * @param {ServiceFinding[]} findings
+ * @param {ServiceFinding[]} reported
  * @param {Evidence | null} evidence
  * @param {ConfigEntry | null} resolver
  */
-export function problemsOf(name, findings, evidence, resolver) {
+export function problemsOf(name, reported, evidence, resolver) {
   const symptoms = symptomsOf(evidence?.figures).map((symptom) => ({
     symptom,
     known: evidence ? causes(symptom, name, evidence, resolver) : [],
   }));
-  const severe = symptoms.flatMap(({ known }) => known).filter((it) => it.tone === "bad");
+  const explained = symptoms.flatMap(({ known }) => known);
+  const severe = explained.filter((it) => it.tone === "bad");
+  // the doctor is read less often, and may still name a denial that is over
+  const isOver = (/** @type {ServiceFinding} */ finding) =>
+    explained.some((it) => it.isFound(finding)) && explained.every((it) => it.isOver || !it.isFound(finding));
+  const findings = reported.filter((it) => !isOver(it));
   // the doctor counts the same failures, by caller and less recently
   const failing = symptoms.find(({ symptom: it }) => it.kind === "failing" && it.tone === "bad" && !it.isUpstream);
   const repeated = findings.filter((it) => failing && it.code === "traffic-failing" && !isAboutUpstream(it, name));
@@ -262,5 +325,5 @@ export function problemsOf(name, findings, evidence, resolver) {
         ];
     for (const each of added) if (!problems.some((it) => it.title === each.title)) problems.push(each);
   }
-  return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return problems;
 }

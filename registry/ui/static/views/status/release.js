@@ -16,6 +16,9 @@ export const versionOf = (resolver, subset) => resolver?.Meta?.[`lictor-version-
 export const subsetName = (resolver, { Subset, Datacenter }) =>
   `${Subset ? versionOf(resolver, Subset) : "No subset"}${Datacenter ? ` in ${Datacenter}` : ""}`;
 
+/** @param {{Service?: string, Datacenter?: string}} series The calls that another service got. */
+export const forwardedName = ({ Service, Datacenter }) => `${Service}${Datacenter ? ` in ${Datacenter}` : ""}`;
+
 /**
  * The rollout in progress, if any. The doctor reports a record that cannot be read.
  * @param {ConfigEntry | null | undefined} splitter

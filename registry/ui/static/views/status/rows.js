@@ -118,7 +118,9 @@ export function rowsOf(summaries, found, diagnosis, splitters) {
   const figures = new Map(traffic.map((each) => [each.Service, each]));
   const steps = new Map(splitters.map((each) => [each.Name, rolloutOf(each)?.step]));
   const findings = findingsByService(diagnosis);
-  const failing = traffic.filter((each) => each.Inbound?.Failures).map((each) => each.Service);
+  const failing = traffic
+    .filter((each) => [each.Inbound, ...(each.Forwarded ?? [])].some((part) => part?.Failures))
+    .map((each) => each.Service);
   return withSidecars(including(summaries, failing)).map((row) => ({
     ...row,
     figures: figures.get(row.Name),

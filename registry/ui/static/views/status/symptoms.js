@@ -5,7 +5,7 @@ import { toneOf } from "../topology/traffic.js";
 /**
  * `part` are the figures that show it, and `usual` is the P95 that they were compared with.
  * @typedef {object} Symptom
- * @property {"failing" | "denied" | "failing-version" | "slow-version" | "slower"} kind
+ * @property {"failing" | "denied" | "failing-version" | "failing-target" | "slow-version" | "slower"} kind
  * @property {string} title
  * @property {Tone} tone
  * @property {TrafficFigures} part
@@ -42,14 +42,9 @@ function errors(part, isUpstream) {
   const found = [];
   if (tone !== "plain" && part.Failures > part.Denied / 4)
     found.push({ kind: "failing", title: `${subject} fail`, tone, part, isUpstream });
-  if (part.Denied)
-    found.push({
-      kind: "denied",
-      title: `${subject} are denied`,
-      tone: tone === "bad" ? tone : "warn",
-      part,
-      isUpstream,
-    });
+  // the figures cover a minute, and do not show whether the rule still applies
+  const deniedTone = tone === "bad" || part.Recovered ? tone : "warn";
+  if (part.Denied) found.push({ kind: "denied", title: `${subject} were denied`, tone: deniedTone, part, isUpstream });
   return found;
 }
 
@@ -73,13 +68,22 @@ function worseVersions(subsets) {
   return found;
 }
 
+/**
+ * @param {TrafficFigures} part The calls that were sent on to another service.
+ * @returns {Symptom[]}
+ */
+function failingTarget(part) {
+  const [tone, title] = [successTone(part), `Calls that are sent on to ${part.Service} fail`];
+  return tone === "plain" ? [] : [{ kind: "failing-target", title, tone, part }];
+}
+
 /** @param {ServiceFigures | undefined} figures */
 export function symptomsOf(figures) {
-  const { Inbound: part, Outbound, Subsets = [] } = figures ?? {};
+  const { Inbound: part, Outbound, Subsets = [], Forwarded = [] } = figures ?? {};
   const versions = worseVersions(Subsets);
   const hasFailingVersion = versions.some((each) => each.kind === "failing-version");
-  const own = errors(part, false).filter((each) => each.kind !== "failing" || !hasFailingVersion);
+  const incoming = errors(part, false).filter((each) => each.kind !== "failing" || !hasFailingVersion);
   if (!versions.length && part?.UsualP95 && isSlow(part, part.UsualP95))
-    own.push({ kind: "slower", title: "Slower than before", tone: "warn", part, usual: part.UsualP95 });
-  return [...versions, ...errors(Outbound, true), ...own];
+    incoming.push({ kind: "slower", title: "Slower than before", tone: "warn", part, usual: part.UsualP95 });
+  return [...versions, ...errors(Outbound, true), ...incoming, ...Forwarded.flatMap(failingTarget)];
 }
