@@ -14,6 +14,8 @@ from lictor.connect.intentions.allow_label import LABEL, UNNAMED_PORT
 from lictor.connect.traffic.telemetry import PLAINTEXT, Edge
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.maintenance.record import is_maintenance
+from lictor.registry.model.records import CheckServiceNode
 from lictor.shell import command_line, quote
 
 from .calls import ListedEntries, backends, branches, upstreams
@@ -28,7 +30,7 @@ from .containers import (
 )
 from .facts import Facts, Finding, Skipped, Unknown, error, is_healthy, known, warning
 from .kubernetes import PROXY_LOG
-from .mesh import require_all_proxies
+from .mesh import ending_commands, one_line, require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
 
 MIN_REQUESTS: Final = 3
@@ -77,6 +79,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
     causes: dict[str, Finding] = {}
     with suppress(Skipped):  # its own check says so
         causes.update((it.subject, it) for it in (missing_upstreams(facts) if failing else ()))
+    maintained = _in_maintenance(facts) if failing else {}
     denied = {
         it.source: it for it in metered(known(facts.traffic).edges) if it.denied >= MIN_REQUESTS
     }
@@ -93,7 +96,7 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             )
         if not is_total:
             continue
-        if found := causes.get(subject):
+        if found := causes.get(subject) or maintained.get(edge.destination.lower()):
             yield error(subject, f"{found.cause}; {count}", found.fix)
         elif edge.destination == PLAINTEXT:
             yield error(
@@ -117,6 +120,30 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
                 _general_fix(edge, entries, is_container=edge.destination in places),
             )
     _require_all_edges(facts)
+
+
+def _in_maintenance(facts: Facts) -> dict[str, Finding]:
+    """By lower-cased name, the services that a maintenance leaves without a healthy instance."""
+    by_service: dict[str, list[CheckServiceNode]] = defaultdict(list)
+    for each in metered(() if isinstance(facts.instances, Unknown) else facts.instances):
+        by_service[each.service.name.lower()].append(each)
+    found = {}
+    for name, instances in by_service.items():
+        checks = [list(filter(is_maintenance, each.checks)) for each in metered(instances)]
+        maintained = list(filter(None, checks))
+        if not maintained or any(map(is_healthy, instances)):
+            continue
+        fewest, service = min(maintained, key=len), instances[0].service.name
+        state = f"{service} is in maintenance"
+        if len(maintained) < len(instances):
+            state += f" on {len(maintained)} of {len(instances)} instances, and none is healthy"
+        reason = one_line(fewest[0].notes or fewest[0].output)
+        found[name] = error(
+            service,
+            f"{state} (on {fewest[0].node}: {reason})",
+            f"When the work is done, end it with {ending_commands(facts, fewest)}.",
+        )
+    return found
 
 
 def _places(facts: Facts) -> dict[str, str]:

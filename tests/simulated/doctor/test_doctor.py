@@ -152,6 +152,30 @@ async def test_failing_calls_begin_with_the_upstream_that_has_no_instance(cluste
     assert first["Fix"].startswith("Start store")
 
 
+@pytest.mark.parametrize(
+    ("path", "body", "command"),
+    [
+        ("agent/service/maintenance/api?enable=true&reason=vacuum", b"", "-service=api"),
+        (
+            "lictor/maintenance",
+            {"ServiceName": "api", "Reason": "vacuum", "Force": True},
+            "name=api",
+        ),
+        ("lictor/maintenance", {"Node": "s0", "Reason": "vacuum", "Force": True}, "-node=s0"),
+    ],
+)
+@simulated(1, **SAFE)
+async def test_failing_calls_name_a_maintenance(cluster, path, body, command):
+    await put(cluster, "agent/service/register", {"Name": "api"})
+    await asyncio.sleep(3)
+    await put(cluster, path, body)
+    await asyncio.sleep(3)
+    await put(cluster, "lictor/proxies", sent("web", "api", 20, Failures=20))
+    (found,) = (await findings(cluster))["traffic-failing"]
+    assert all(word in found["Cause"] for word in ("maintenance", "vacuum"))
+    assert command in found["Fix"]
+
+
 @pytest.mark.parametrize(("failures", "severity"), [(20, "error"), (5, "warning")])
 @simulated(1, **SAFE)
 async def test_failing_calls_name_an_injected_fault(cluster, failures, severity):
