@@ -3,6 +3,8 @@
 interface DNSExplanation {
   Rcode: string;
   Reason: string;
+  Fix?: string;
+  Unseen?: string;
   Notes: string[];
   TTL: number | null;
   Truncated: boolean;
@@ -19,9 +21,20 @@ interface DNSExplanation {
   }[];
 }
 
+interface RequestDecision {
+  Request?: { Method: string; Path: string; Headers?: [name: string, value: string][] };
+  Allowed: boolean;
+  Reason: string;
+}
+
 interface IntentionExplanation {
   Allowed: boolean;
   Reason: string;
   Label?: string;
+  Unseen?: string;
+  Warnings?: string[];
+  Samples?: RequestDecision[];
+  OtherRequests?: RequestDecision;
+  DefaultAllow: boolean;
   Considered: { Rule: Intention; Applies: boolean; Decides: boolean }[];
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from support.doctor_findings import SAFE, put
 from support.simulated_acl import ROOT, with_acls
@@ -17,6 +19,10 @@ NO_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
 @pytest.fixture
 def lictor(monkeypatch, capfd):
     return SimulatedCLI(monkeypatch, capfd)
+
+
+def decision(text):
+    return re.search("Decision: +(.*)", text)[1]
 
 
 def instance(name, **fields):
@@ -62,7 +68,7 @@ async def test_permissions_are_explained_by_requests_that_they_are_about(cluster
         assert (single["Allowed"], single["Reason"]) == (each["Allowed"], each["Reason"])
         assert not single.keys() & {"Samples", "Warnings", "Unseen"}
     code, text = await lictor(cluster, "intention", "explain", "web", "api")
-    assert (code, "Denied" in text.splitlines()[0], "GET /admin" in text) == (1, False, True)
+    assert (code, "Denied" in decision(text), "GET /admin" in text) == (1, False, True)
     assert "Samples" not in await explain(cluster, "&port=9187")
 
 
@@ -116,7 +122,7 @@ async def test_an_end_that_is_not_in_the_mesh_is_named(cluster, lictor, bodies, 
     warnings = (await explain(cluster)).get("Warnings", [])
     assert all(word in warning for word, warning in zip(words, warnings, strict=True))
     code, text = await lictor(cluster, "intention", "explain", "web", "api")
-    assert (code, text.splitlines()[0].endswith("Allowed")) == (0, not words)
+    assert (code, decision(text) == "Allowed") == (0, not words)
 
 
 @simulated(1, **SAFE)

@@ -1,11 +1,12 @@
 /** What DNS answers for a service, and why it leaves an instance out. */
 
-import { address, badge, toneOf } from "../components/badges.js";
+import { address, badge, mono, toneOf } from "../components/badges.js";
 import { field, form, input, row, select } from "../components/form.js";
 import { live } from "../components/live.js";
 import { code, facts } from "../components/page.js";
 import { notice } from "../components/states.js";
 import { pagedTable, sortBy } from "../components/table.js";
+import { h } from "../core/dom.js";
 import { hostPort } from "../core/format.js";
 import { datacenter, here, navigate, param } from "../core/location.js";
 import { settings } from "../core/session.js";
@@ -26,10 +27,24 @@ const COLUMNS = [
   { name: "Address", cell: (each) => address(hostPort(each.Address, each.Port)) },
 ];
 
+/**
+ * A sentence of the agent, whose commands are between backquotes.
+ * @param {string} text
+ */
+const withCommands = (text) => text.split("`").map((part, index) => (index % 2 ? mono(part) : part));
+
+/** @param {DNSExplanation} found */
+function response({ Rcode, Answers, Unseen }) {
+  if (Answers.length) return badge(Rcode, "good");
+  if (Unseen) return badge(`${Rcode}, as far as is known`, "warn");
+  return badge(Rcode === "NOERROR" ? "NOERROR, but no answer" : Rcode, "bad");
+}
+
 /** @type {View} */
 export function dns(signal, service) {
   const place = datacenter() === settings.datacenter ? "" : `${datacenter()}.`;
-  const name = input(param("name") || `${service}.service.${place}${settings.domain}`, { required: true });
+  const label = service.replaceAll("\\", "\\\\"); // a backslash begins an escape
+  const name = input(param("name") || `${label}.service.${place}${settings.domain}`, { required: true });
   const type = select(
     ["SRV", "A", "AAAA"].map((each) => [each, each]),
     param("type"),
@@ -37,8 +52,10 @@ export function dns(signal, service) {
   return [
     live(signal, [sources.dns(name.value, type.value)], (found) => [
       facts(
-        ["Response", badge(found.Rcode, found.Rcode === "NOERROR" ? "good" : "bad")],
+        ["Response", response(found)],
         found.Reason && ["Reason", found.Reason],
+        found.Fix && ["Fix", h("span", {}, withCommands(found.Fix))],
+        found.Unseen && ["Not checked", found.Unseen],
         ["TTL", found.TTL === null ? null : `${found.TTL} s`],
         ["Truncated", found.Truncated ? "Yes; clients retry over TCP" : "No"],
       ),

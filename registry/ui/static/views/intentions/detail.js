@@ -10,7 +10,6 @@ import { read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
 import { httpMatch, sameName } from "../../core/format.js";
 import { hasParam, navigate, param, to } from "../../core/location.js";
-import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
 import { serviceLink } from "../services.js";
 import { readEntry, review } from "./change.js";
@@ -60,27 +59,36 @@ const SHOWN = [
 const USUAL = { SourceNS: "default", DestinationNS: "default", SourceType: "consul", DefaultPort: 0 };
 
 /**
- * What happens to a request that none of the permissions of `rule` matches.
- * @param {Intention} rule
- * @param {Intention[]} all
+ * An intention's permissions, and a last row for all other requests.
+ * @param {Permission[]} permissions
+ * @param {RequestDecision | undefined} others As the agent explains them.
  */
-function unmatched(rule, all) {
-  const wildcards = all.filter(
-    (each) =>
-      each.Precedence < rule.Precedence &&
-      ["*", rule.SourceName].includes(each.SourceName) &&
-      (each.DestinationName === "*" || sameName(each.DestinationName, rule.DestinationName)),
+function permissionTable(permissions, others) {
+  const last = permissions.at(-1);
+  const isCovered = permissions.length > 1 && !last?.JWT && httpMatch(last?.HTTP) === httpMatch({ PathPrefix: "/" });
+  /** @type {Permission} */
+  const rest = isCovered && last ? last : { Action: others?.Allowed ? "allow" : "deny", HTTP: {} };
+  const restDecision = () => {
+    if (isCovered) return actionBadge(rest);
+    if (!others) return "Not known: your token may not read the destination's intentions, or the agent did not answer.";
+    return h("span", { class: "cluster" }, actionBadge(rest), h("span", { class: "muted" }, others.Reason));
+  };
+  return table(
+    "permissions",
+    [
+      { name: "Request", cell: (each) => (each === rest ? "All other requests" : mono(httpMatch(each.HTTP))) },
+      { name: "Decision", cell: (each) => (each === rest ? restDecision() : actionBadge(each)) },
+      ...otherColumn(permissions, ["HTTP", "Action"]),
+    ],
+    isCovered ? permissions : [...permissions, rest],
   );
-  const isComplete = rule.Permissions?.at(-1)?.Action === "allow";
-  if (isComplete || !settings.defaultAllow || wildcards.some((each) => each.Action === "deny")) return "denied";
-  return "allowed, unless a wildcard intention denies them";
 }
 
 /**
  * @param {Intention} rule
- * @param {Intention[]} all
+ * @param {IntentionExplanation | null} explanation
  */
-function details(rule, all) {
+function details(rule, explanation) {
   const end = (/** @type {string} */ name) => (name === "*" ? nameOf(name) : serviceLink(name));
   return [
     facts(
@@ -94,19 +102,7 @@ function details(rule, all) {
       ...otherFacts(rule, SHOWN, USUAL),
     ),
     rule.Permissions &&
-      section(
-        "HTTP permissions, in order",
-        table(
-          "permissions",
-          [
-            { name: "Request", cell: (each) => mono(httpMatch(each.HTTP)) },
-            { name: "Decision", cell: actionBadge },
-            ...otherColumn(rule.Permissions, ["HTTP", "Action"]),
-          ],
-          rule.Permissions,
-        ),
-        h("p", {}, `All other requests are ${unmatched(rule, all)}.`),
-      ),
+      section("HTTP permissions, in order", permissionTable(rule.Permissions, explanation?.OtherRequests)),
   ];
 }
 
@@ -119,6 +115,8 @@ export function intention(signal, id) {
     const build = async () => editor(signal, source, destination, await readEntry(destination));
     return [heading(title, { parents: parents() }), once(signal, sources.intentions.needs, build)];
   }
+  /** @type {Source<IntentionExplanation | null>} */
+  const explained = { ...sources.explanation({ source, destination }), fallback: null };
   const problem = h("div", { class: "stack" });
   const askToDelete = () =>
     readEntry(destination)
@@ -136,10 +134,10 @@ export function intention(signal, id) {
   return [
     heading(title, { parents: parents(), actions }),
     problem,
-    live(signal, [sources.intentions], (all) => {
+    live(signal, [sources.intentions, explained], (all, explanation) => {
       const rule = all.find((each) => sameName(each.SourceName, source) && sameName(each.DestinationName, destination));
       return rule
-        ? details(rule, all)
+        ? details(rule, explanation)
         : empty("Intention not found", link("Create it", to(["intentions", "create"], { source, destination })));
     }),
   ];

@@ -6,12 +6,20 @@ import { heading, linkButton } from "../../components/page.js";
 import { empty } from "../../components/states.js";
 import { choice, matching, results, toolbar } from "../../components/table.js";
 import { h } from "../../core/dom.js";
-import { count, sameName } from "../../core/format.js";
+import { count } from "../../core/format.js";
 import { to } from "../../core/location.js";
-import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
 
-const DEFAULT_RULE = `Traffic that no intention matches is ${settings.defaultAllow ? "allowed" : "denied"}.`;
+/**
+ * The explanation for any caller, which has the default policy; null if it cannot be read.
+ * @param {string} destination
+ * @returns {Source<IntentionExplanation | null>}
+ */
+export const defaultsOf = (destination) => ({
+  ...sources.explanation({ source: "*", destination }),
+  poll: 30,
+  fallback: null,
+});
 
 /** @param {string} name */
 export const nameOf = (name) => (name === "*" ? "All services (*)" : name);
@@ -40,7 +48,7 @@ export function actionBadge({ Action, Permissions, JWT }) {
 }
 
 /** @type {Column<Intention>[]} */
-const COLUMNS = [
+export const COLUMNS = [
   { name: "Source → destination", cell: intentionLink, sort: (row) => `${row.SourceName} ${row.DestinationName}` },
   { name: "Action", cell: actionBadge, sort: (row) => row.Action },
   { name: "Description", cell: (row) => row.Description },
@@ -48,40 +56,32 @@ const COLUMNS = [
   { name: "Updated", cell: (row) => time(row.UpdatedAt), sort: (row) => row.UpdatedAt },
 ];
 
-/**
- * @param {AbortSignal} signal
- * @param {(rule: Intention) => boolean} wanted
- * @param {Child} [actions]
- */
-function list(signal, wanted, actions) {
+/** @param {Child} [actions] */
+export function ruleSearch(actions) {
   const kinds = choice("status", "Action", [
     ["", "Any action"],
     ["allow", "Allow"],
     ["deny", "Deny"],
     ["http", "HTTP permissions"],
   ]);
-  return [
-    toolbar("Search by service or description", kinds, actions),
-    live(signal, [sources.intentions], (all) => {
-      const rules = all.filter(wanted);
-      if (!rules.length)
-        return empty(
-          "No intentions",
-          `Intentions decide which service may call which. ${DEFAULT_RULE}`,
-          "lictor intention create -allow web api",
-        );
-      const rows = matching(
-        rules,
-        (row) => [row.SourceName, row.DestinationName, row.Description],
-        (row) => row.Action || "http",
-      );
-      return results(["intention", "intentions"], COLUMNS, rows);
-    }),
-  ];
+  return toolbar("Search by service or description", kinds, actions);
+}
+
+/**
+ * The `rules` that match the search.
+ * @param {Intention[]} rules
+ */
+export function ruleTable(rules, columns = COLUMNS) {
+  const rows = matching(
+    rules,
+    (row) => [row.SourceName, row.DestinationName, row.Description],
+    (row) => row.Action || "http",
+  );
+  return results(["intention", "intentions"], columns, rows);
 }
 
 /** @param {Query} query */
-const actions = (query) => [
+export const actions = (query) => [
   linkButton("Explain", to(["intentions", "explain"], query)),
   linkButton("Create", to(["intentions", "create"], query), "primary"),
 ];
@@ -90,17 +90,15 @@ const actions = (query) => [
 export function intentionList(signal) {
   return [
     heading("Intentions", {
-      summary: `The matching intention with the highest precedence decides. ${DEFAULT_RULE}`,
+      summary: "The matching intention with the highest precedence decides.",
       actions: actions({}),
     }),
-    list(signal, () => true),
+    ruleSearch(),
+    live(signal, [sources.intentions, defaultsOf("*")], (rules, defaults) => [
+      rules.length
+        ? ruleTable(rules)
+        : empty("No intentions", "They decide which service may call which.", "lictor intention create -allow web api"),
+      defaults && h("p", {}, `Traffic that no intention matches is ${defaults.DefaultAllow ? "allowed" : "denied"}.`),
+    ]),
   ];
-}
-
-/** @type {View} */
-export function intentionsOf(signal, name) {
-  const concerns = (/** @type {Intention} */ rule) =>
-    [rule.SourceName, rule.DestinationName].some((end) => sameName(end, name)) ||
-    (rule.SourceName === "*" && rule.DestinationName === "*");
-  return list(signal, concerns, actions({ destination: name }));
 }
