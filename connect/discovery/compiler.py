@@ -63,6 +63,21 @@ class NoChain(ValueError, ConnectError):
     """The config entries are inconsistent; the message is Consul's."""
 
 
+class NoSubset(NoChain):
+    """The entry ``used_by``, as ``kind/name``, names a subset that ``service`` lacks."""
+
+    def __init__(self, service: str, subset: str, used_by: str) -> None:
+        name = re.sub(r"[^a-z0-9]+", "-", subset.lower()).strip("-")
+        super().__init__(
+            f'the service-resolver of "{service}" defines no subset "{subset}", which {used_by} '
+            "uses; to select the instances of that version, add to the resolver "
+            f'Subsets = {{ "{name}" = {{ Filter = "Service.Meta.version == `{subset}`" }} }}'
+            + f', and name the subset "{name}"'
+            * (name != subset)
+        )
+        self.service, self.subset, self.used_by = service, subset, used_by
+
+
 def is_valid_sni(name: str) -> bool:
     """Whether a TLS handshake can carry ``name``."""
     return len(name.encode(errors="replace")) <= 255 and "\0" not in name
@@ -128,6 +143,8 @@ class _TargetKey:
     service: str
     subset: str
     datacenter: str
+    used_by: str = field(default="", compare=False)
+    """The entry that names ``subset``, as ``kind/name``."""
 
     @property
     def id(self) -> str:
@@ -209,17 +226,20 @@ class _Compiler:
         self._check_protocol(self.service)
         name = f"{self.service}.{NAMESPACE}"
         self.path[f"router:{name}"] = None
-        routes = []
+        routes, used_by = [], f"service-router/{router.name}"
         for route in (*(router.routes or ()), _rest(self.service)):
             destination = route.destination or traffic.RouteDestination()
             service = destination.service or self.service
             if destination.service_subset:
-                onward = self._resolver(self._target_key(service, destination.service_subset))
+                key = self._target_key(service, destination.service_subset, used_by)
+                onward = self._resolver(key)
             else:
                 onward = self._splitter_or_resolver(service)
             mirrored = ""
             if (mirror := destination.mirror) is not None:
-                key = self._target_key(mirror.service or self.service, mirror.service_subset)
+                key = self._target_key(
+                    mirror.service or self.service, mirror.service_subset, used_by
+                )
                 mirrored = self._resolver(key)
             routes.append(ChainRoute(definition=route, next_node=onward, mirror_node=mirrored))
         return self._add(Node(type="router", name=name, routes=tuple(routes)))
@@ -252,11 +272,11 @@ class _Compiler:
         if key in self.nodes:
             return key
         self.path[key] = None
-        splits = []
+        splits, used_by = [], f"service-splitter/{splitter.name}"
         for split in splitter.splits or ():
             name = split.service or service
             if name == service or split.service_subset:
-                onward = self._resolver(self._target_key(name, split.service_subset))
+                onward = self._resolver(self._target_key(name, split.service_subset, used_by))
             else:
                 onward = yield name
             given = split if split.request_headers or split.response_headers else None
@@ -307,7 +327,7 @@ class _Compiler:
             resolver = self.entries.resolver(key.service)
             if resolver is None:
                 if key.subset:
-                    raise NoChain(_no_subset(key))
+                    raise NoSubset(key.service, key.subset, key.used_by)
                 return key, None
             if resolver.redirect is not None:
                 after = _redirected(key, resolver.redirect)
@@ -315,11 +335,11 @@ class _Compiler:
                     key = after
                     continue
             if not key.subset and resolver.default_subset:
-                key = _TargetKey(key.service, resolver.default_subset, key.datacenter)
+                key = _onward(key, "", resolver.default_subset, "")
                 seen.clear()
                 continue
             if key.subset and key.subset not in resolver.subsets:
-                raise NoChain(_no_subset(key))
+                raise NoSubset(key.service, key.subset, key.used_by)
             return key, resolver
 
     def _target(self, key: _TargetKey, resolver: traffic.ServiceResolver | None) -> str:
@@ -406,8 +426,8 @@ class _Compiler:
         }
         return struct_hash(GoStruct("", fields))[:8]
 
-    def _target_key(self, service: str, subset: str) -> _TargetKey:
-        return _TargetKey(service, subset, self.datacenter)
+    def _target_key(self, service: str, subset: str, used_by: str = "") -> _TargetKey:
+        return _TargetKey(service, subset, self.datacenter, used_by)
 
     def _add(self, node: Node) -> str:
         self._step()
@@ -456,36 +476,23 @@ def _check_external(service: str, resolver: traffic.ServiceResolver) -> None:
             raise NoChain(message)
 
 
+def _onward(key: _TargetKey, service: str, subset: str, datacenter: str) -> _TargetKey:
+    """Where the resolver of ``key`` sends it. What is empty stays, a subset only in its service."""
+    service = service or key.service
+    used_by = f"service-resolver/{key.service}" if subset else key.used_by
+    subset = subset or (key.subset if service == key.service else "")
+    return _TargetKey(service, subset, datacenter or key.datacenter, used_by)
+
+
 def _redirected(key: _TargetKey, redirect: traffic.Redirect) -> _TargetKey:
-    service = redirect.service or key.service
-    subset = redirect.service_subset or (key.subset if service == key.service else "")
-    return _TargetKey(service, subset, redirect.datacenter or key.datacenter)
+    return _onward(key, redirect.service, redirect.service_subset, redirect.datacenter)
 
 
 def _failover_keys(key: _TargetKey, given: traffic.Failover) -> list[_TargetKey]:
     if given.targets:
-        return [_failover_key(key, target) for target in given.targets]
-    service = given.service or key.service
-    subset = given.service_subset or (key.subset if service == key.service else "")
+        return [_onward(key, it.service, it.service_subset, it.datacenter) for it in given.targets]
     where = given.datacenters or (key.datacenter,)
-    return [_TargetKey(service, subset, datacenter) for datacenter in where]
-
-
-def _failover_key(key: _TargetKey, target: traffic.FailoverTarget) -> _TargetKey:
-    service = target.service or key.service
-    subset = target.service_subset or (key.subset if service == key.service else "")
-    return _TargetKey(service, subset, target.datacenter or key.datacenter)
-
-
-def _no_subset(key: _TargetKey) -> str:
-    name = re.sub(r"[^a-z0-9]+", "-", key.subset.lower()).strip("-")
-    return (
-        f'the service-resolver of "{key.service}" defines no subset "{key.subset}"; '
-        "to select the instances of that version, add to it "
-        f'Subsets = {{ "{name}" = {{ Filter = "Service.Meta.version == `{key.subset}`" }} }}'
-        + f', and name the subset "{name}"'
-        * (name != key.subset)
-    )
+    return [_onward(key, given.service, given.service_subset, datacenter) for datacenter in where]
 
 
 def _rest(service: str) -> traffic.Route:

@@ -100,6 +100,11 @@ class Plan(Record, frozen=True, kw_only=True):
     unknown_removed: tuple[str, ...] = ()
     """The unknown names in the intentions that the draft removes or changes."""
 
+    @property
+    def calls(self) -> list[Change | DeclaredChange]:
+        """The flows and the declared calls whose verdict would change."""
+        return [*self.changes, *self.declared]
+
 
 class Dependency(NamedTuple):
     """An upstream of a service, or a route of a gateway."""

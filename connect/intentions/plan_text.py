@@ -31,7 +31,7 @@ def plan_lines(plan: Plan) -> list[str]:
     summary = f"Of {counted(plan.judged, 'flow')} {', '.join(parts) or 'none would change'}."
     if denied := sum(map(breaks, plan.declared)):
         summary += f" {counted(denied, 'declared call')} would be denied."
-    return [*by_pair([*plan.changes, *plan.declared]), summary]
+    return [*by_pair(plan.calls), summary]
 
 
 def unknown_name(name: str) -> str:

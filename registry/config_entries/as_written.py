@@ -2,6 +2,7 @@
 
 They are the ``default`` partition or namespace of a reference, and which lists of an API gateway's
 entries were given as empty. Format versions before 9 drop them. :mod:`.verbatim` adds more.
+The times of an intention without an ID count too, since its entry does not show them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.records import DefaultName
 from lictor.registry.compat.struct_types import fields
-from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
+from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions, SourceIntention
 
 
 def bare[T](value: T) -> T:
@@ -46,6 +47,8 @@ def _bare(value: Any) -> Any:
     if not isinstance(value, msgspec.Struct):
         return value
     unset = _unset(type(value))
+    if isinstance(value, SourceIntention) and value.legacy_update_time and not value.legacy_id:
+        value = replace(value, legacy_create_time=0, legacy_update_time=0)
     changes = {
         name: new
         for name, old in msgspec.structs.asdict(value).items()

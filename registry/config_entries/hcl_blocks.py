@@ -3,35 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from functools import cache
+from types import GenericAlias
+from typing import Any
 
-from lictor.connect.discovery.config_entries import EnvoyExtension, Mesh, MeshSettings
-from lictor.connect.discovery.extension_arguments import AuthzArguments, LuaArguments
+import msgspec
+
 from lictor.registry.hcl.parser import given_twice
-from lictor.registry.hcl.typed import Converter, field_types, folded
+from lictor.registry.hcl.typed import Converter, folded
 
-from .kinds import KINDS
-
-REFINED: Final[dict[type, Mapping[str, Any]]] = {
-    Mesh: field_types(MeshSettings),
-    EnvoyExtension: {"arguments": LuaArguments | AuthzArguments},
-}
-"""The real types of the config entry fields that are stored as untyped maps."""
-
-BODIES: Final[dict[str, type]] = {name: kind.body for name, kind in KINDS.items()}
+from .shapes import SHAPES
 
 
 def entry_document(
-    parsed: Any, types: Mapping[str, type] = BODIES, *, is_lenient: bool = False
+    parsed: Any, other_kinds: Mapping[str, type] | None = None, *, is_lenient: bool = False
 ) -> Any:
-    """Convert a config entry from parsed HCL to JSON values, guided by the type of its kind.
+    """Convert a config entry, or an item of ``other_kinds``, from parsed HCL to JSON values.
 
     Raises ValueError if a key has two values, or if a deny has two ``HTTP`` blocks.
     """
-    kind = parsed.get("Kind", parsed.get("kind")) if isinstance(parsed, dict) else None
-    document = Converter(REFINED, is_lenient).convert(parsed, types.get(str(kind), Any))
+    kind = str(parsed.get("Kind", parsed.get("kind")) if isinstance(parsed, dict) else None)
+    hint = _type_of_kind(kind) if kind in SHAPES else (other_kinds or {}).get(kind, Any)
+    document = Converter(is_lenient=is_lenient).convert(parsed, hint)
     _refuse_narrowed_denies(parsed)
     return document
+
+
+@cache
+def _type_of_kind(kind: str) -> Any:
+    return _type_of(SHAPES[kind])
+
+
+def _type_of(shape: Any) -> Any:
+    """A type with this shape, for the converter."""
+    if shape is None:
+        return Any
+    if isinstance(shape, list):
+        return GenericAlias(list, _type_of(shape[0]))
+    if "*" in shape:
+        return GenericAlias(dict, (str, _type_of(shape["*"])))
+    return msgspec.defstruct("Block", [(name, _type_of(inner)) for name, inner in shape.items()])
 
 
 def _refuse_narrowed_denies(value: Any) -> None:

@@ -109,7 +109,7 @@ def check_permissions(
         if permission.action not in ACTIONS:
             refuse(f'{here}.Action is "{permission.action}"; use allow or deny')
         if permission.http is None or permission.http == HTTPPermission():
-            refuse(f"{here}.HTTP is required")
+            refuse(f'{here}.HTTP is required; to match every request, set its PathPrefix to "/"')
         http = msgspec.structs.replace(
             permission.http, methods=tuple(method.upper() for method in permission.http.methods)
         )

@@ -186,8 +186,8 @@ class _Comparison:
             it.kind == TERMINATING and it.name.lower() not in visible
             for it in (each.service for each in metered(instances))
         )
-        settings = filter(None, (entries.resolver(service), entries.defaults(service)))
-        return Catalog([*gateways, *settings], instances), is_partial
+        settings = (entries.resolver(service), entries.defaults(service))
+        return Catalog([*gateways, *(it for it in settings if it is not None)], instances), is_partial
 
     def _instances(
         self, question: ServiceHealth, datacenter: str

@@ -28,7 +28,7 @@ MAX_REMARKS: Final = 20
 
 def remarks_on_calls(plan: Plan, *, may_deny: bool) -> list[Remark]:
     """A remark for each pair of services in ``plan``, and for each unknown name."""
-    changes = [*plan.changes, *plan.declared]
+    changes = plan.calls
     broken = plan_text.by_pair(it for it in metered(changes) if plan_text.breaks(it))
     opened = plan_text.by_pair(it for it in metered(changes) if not plan_text.breaks(it))
     notes = [plan_text.unknown_name(name) for name in plan.unknown_added[:MAX_REMARKS]]

@@ -70,7 +70,7 @@ def plan(agent: HTTPClient, args: tuple[str, ...], since: str, format: str) -> i
         echo_data(to_json(answer.value()))
     else:
         echo(*plan_text.plan_lines(found))
-    return BREAKS if any(map(plan_text.breaks, (*found.changes, *found.declared))) else 0
+    return BREAKS if any(map(plan_text.breaks, found.calls)) else 0
 
 
 def _draft(path: str) -> list[Any]:

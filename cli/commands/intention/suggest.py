@@ -13,7 +13,6 @@ from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.intentions.allow_label import LABEL
 from lictor.process.errors import error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data
@@ -100,6 +99,8 @@ def _written(fields: dict[str, Any]) -> dict[str, Any]:
 
 def _label_lines(labels: list[Label]) -> Iterator[str]:
     """``labels`` as YAML, in the form of the services of a Compose file."""
+    from lictor.connect.intentions.allow_label import LABEL  # here, so that writes start faster
+
     for label in labels:
         yield f"{quoted(label.service)}:  # {', '.join(label.containers)}"
         yield "  labels:"

@@ -50,16 +50,27 @@ def test_a_duplicate_is_refused_unless_it_is_to_be_replaced(lictor, agent):
     assert any(one.startswith("PUT /v1/connect/intentions/exact") for one in agent.requests)
 
 
-@pytest.mark.parametrize("flags", [[], ["-replace"]])
-def test_an_intention_with_another_spelling_is_not_overwritten(lictor, agent, flags):
+@pytest.mark.parametrize("identity", ["", "1234"])
+def test_a_duplicate_intention_is_named_by_its_id_only_if_it_has_one(lictor, agent, identity):
+    existing = {"ID": identity, "SourceName": "web", "DestinationName": "db", "Action": "allow"}
+    agent.answers["GET /v1/connect/intentions"] = [[existing]]
+    outcome = lictor("intention", "create", "-deny", "web", "db")
+    assert (outcome.code, "-replace" in outcome.stderr) == (1, True)
+    assert (f"ID {identity}" in outcome.stderr) == bool(identity)
+
+
+def test_an_intention_is_found_in_any_letter_case(lictor, agent):
     agent.answers |= {
         "GET /v1/connect/intentions": [[WEB_DB]],
         "PUT /v1/connect/intentions/exact": True,
+        "DELETE /v1/connect/intentions/exact": True,
     }
-    outcome = lictor("intention", "create", *flags, "Web", "DB")
+    outcome = lictor("intention", "create", "Web", "DB")
     assert outcome.code == 1
     assert outcome.stderr == Mentions("default/web => default/db ... DENY")
     assert agent.requests == ["GET /v1/connect/intentions"]
+    for words in ("create -replace", "get", "delete"):
+        assert lictor("intention", *words.split(), "Web", "DB").code == 0
 
 
 def test_a_server_with_only_the_id_api_is_supported(lictor, agent, reply):

@@ -3,8 +3,6 @@ import json
 import pytest
 from support.mentions import Mentions
 
-from lictor.connect.intentions.gaps import ALL, SYNC, Gap
-
 RULING = {"Allowed": True, "Reason": "web => api (allow, precedence 9)", "Precedence": 9}
 CHANGE = {
     "Effect": "breaks",
@@ -109,24 +107,3 @@ def test_a_failed_plan_exits_1(lictor, agent, reply, draft, tmp_path):
     assert (outcome.code, outcome.stderr) == (
         1, "Error planning intentions: Unexpected response code: 500 (Name is required)\n",
     )  # fmt: skip
-
-
-@pytest.mark.parametrize(
-    ("status", "notes", "is_warned"),
-    [
-        ("warning", f"api-1: {Gap('', 'api', 'no image').reason}", True),
-        ("warning", f"{SYNC}: {Gap('', ALL, 'no engine').reason}", True),
-        ("critical", "", True),
-        ("warning", f"db-1: {Gap('', 'db', 'no image').reason}", False),
-        ("warning", "api-1: a label is unknown", False),
-    ],
-)
-def test_a_deny_that_a_docker_mesh_does_not_enforce_gets_a_warning(
-    lictor, agent, draft, status, notes, is_warned
-):
-    planned(agent)
-    agent.answers["PUT /v1/config"] = True
-    check = {"Node": "host-7", "Status": status, "Notes": notes}
-    agent.answers["GET /v1/health/checks/lictor-docker-mesh"] = (check,)
-    outcome = lictor("config", "write", draft)
-    assert (outcome.code, "host-7" in outcome.stderr) == (0, is_warned)

@@ -7,14 +7,19 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 import pytest
+from support.entry_shapes import BODIES, REFINED, derived
 
 from lictor.cli.api.apply.acl_items import TYPES
 from lictor.cli.console.documents import as_entry, parse_either, parse_entries
 from lictor.registry.config import InvalidConfig, sources
 from lictor.registry.config.schema import ListOf, MapOf, Shape
-from lictor.registry.config_entries.hcl_blocks import BODIES, REFINED
+from lictor.registry.config_entries.shapes import SHAPES
 
 KINDS = BODIES | TYPES
+
+
+def test_the_shapes_of_entries_are_those_of_their_types():
+    assert derived() == SHAPES, "run: PYTHONPATH=tests python -m support.entry_shapes"
 
 
 def places(hint, path=()):

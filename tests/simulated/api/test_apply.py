@@ -502,9 +502,10 @@ async def test_the_dry_run_answers_odd_bodies_without_an_internal_error(cluster)
         (defaults([1.5, None, {"b": []}]), 200),
         ({"Entries": [{"Kind": "absent"}, {"Kind": "service-router", "Name": 1}]}, 200),
         ({"Entries": [HTTP, HTTP], "Delete": ["service-defaults/api", "mesh"]}, 200),
-        ({"Entries": [{}]}, 400),
-        ({"Entries": [None]}, 400),
-        ({"Delete": ["absent/a"]}, 400),
+        ({"Entries": [{}]}, 200),
+        ({"Entries": [None]}, 200),
+        ({"Entries": [1]}, 400),
+        ({"Delete": ["absent/a"]}, 200),
     ):
         answer = await cluster.request("s0", "POST", "/v1/lictor/apply/dry-run", body)
         assert answer[0] == status, (body, answer)

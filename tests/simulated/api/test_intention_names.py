@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
 
 from lictor.registry.config import InvalidConfig
@@ -82,6 +83,23 @@ async def test_a_plan_names_the_new_names_that_no_service_has(cluster):
     await cluster.call("s0", "PUT", "/v1/config", entry("reprot", "api"))
     assert await unknown(entry("reprot", "api")) == ([], [])
     assert await unknown(entry("report", "api")) == ([], ["reprot"])
+
+
+@simulated(1, **{"connect.enabled": True})
+async def test_a_deny_in_another_letter_case_denies_or_is_refused(cluster, monkeypatch, capfd):
+    lictor = SimulatedCLI(monkeypatch, capfd)
+
+    async def create(words):
+        return (await lictor(cluster, "intention", "create", *words.split())).code
+
+    async def is_allowed():
+        return (await cluster.get("s0", f"{PATH}/check?source=cron&destination=store"))["Allowed"]
+
+    assert [await create("Cron store"), await create("-deny cron store")] == [0, 1]
+    await register(cluster, "cron", "store")
+    assert (await create("-replace -deny CRON store"), await is_allowed()) == (1, True)
+    assert (await create("-replace -deny cron STORE"), await is_allowed()) == (0, False)
+    assert len(await cluster.get("s0", PATH)) == 1
 
 
 def test_a_bootstrap_entry_with_white_space_is_refused():

@@ -324,12 +324,10 @@ async def test_a_write_names_the_calls_that_it_denies(cluster, lictor, file, com
 
 @pytest.mark.parametrize("answer", [None, (403, b"Permission denied"), (404, b"")])
 @simulated(1, **MESH)
-async def test_a_deny_does_not_depend_on_its_plan(cluster, lictor, answer):
+async def test_a_deny_does_not_depend_on_its_dry_run(cluster, lictor, answer):
     async def failing(send, method, target):
-        if "/plan" not in target:
-            return await send()
-        assert not await allowed(cluster, "web", "db")
-        return answer
+        return answer if "/dry-run" in target else await send()
 
     code, text = await lictor(cluster, "intention", "create", "-deny", "web", "db", through=failing)
     assert (code, "Warning" in text) == (0, answer != (404, b""))
+    assert not await allowed(cluster, "web", "db")

@@ -197,8 +197,9 @@ async def write_exact(request: Request) -> Reply[bool]:
     check_datacenter(request.query, request.config.datacenter)
     now = int(request.context.runtime.clock.wall() * 1e9)
     id_, created = uuid4(request.context.runtime.rng), now
-    if (old := await _stored(request, pair)) is not None and old.sources[0].legacy_id:
-        id_, created = old.sources[0].legacy_id, int(old.sources[0].legacy_create_time)
+    if (stored := await _stored(request, pair)) is not None:
+        [old] = stored.sources
+        id_, created = old.legacy_id or id_, int(old.legacy_create_time) or now
     made = _source(merged, id_=id_, created=created, updated=now)
     return Reply.of(cast(bool, await _write(request, _set(merged, made))))
 

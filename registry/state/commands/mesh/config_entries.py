@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import json
 from msgspec.structs import replace
 
+from lictor.connect.discovery.compiler import NoSubset
 from lictor.connect.discovery.config_entries import (
     INTENTIONS,
     KIND_OF,
@@ -27,8 +28,10 @@ from lictor.registry.model.commands.mesh import (
     SetConfigEntry,
     SetServiceIntentions,
 )
+from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions, SourceIntention
 from lictor.registry.state import consul_owned
+from lictor.registry.state.commands.format_hold import recorded_format
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.mesh_config import INGRESS, TERMINATING, chain_of
 from lictor.registry.state.permissions.entries import require_entry_write
@@ -208,8 +211,9 @@ def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
         _check_ids(tx.state, entry, old)
     else:
         known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
+        now = tx.state.time if recorded_format(tx.state) >= Since.INTENTION_TIMES else 0
         sources = tuple(
-            _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule)
+            _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule, now)
             for rule in entry.sources
         )
         entry = replace(entry, sources=sources)
@@ -225,17 +229,22 @@ def _check_ids(state: State, entry: ServiceIntentions, old: ServiceIntentions | 
             )
 
 
-def _succeed(old: SourceIntention | None, rule: SourceIntention) -> SourceIntention:
-    """``rule`` with the legacy fields of ``old``, which it replaces."""
+def _succeed(old: SourceIntention | None, rule: SourceIntention, now: int) -> SourceIntention:
+    """``rule`` with the legacy fields of ``old``, which it replaces.
+
+    ``now`` is the time of a creation or a change, in nanoseconds; 0 if none is to be stored.
+    """
     if old is None:
-        return rule
-    return replace(
+        return replace(rule, legacy_create_time=now, legacy_update_time=now) if now else rule
+    rule = replace(
         rule,
         legacy_id=old.legacy_id,
         legacy_meta=old.legacy_meta,
         legacy_create_time=old.legacy_create_time,
         legacy_update_time=old.legacy_update_time,
     )
+    is_same = replace(rule, namespace=old.namespace, partition=old.partition) == old
+    return rule if is_same or not now else replace(rule, legacy_update_time=now)
 
 
 def _cas_matches(
@@ -270,7 +279,7 @@ def _check(tx: Transaction, key: tuple[str, str], entry: AnyConfigEntry) -> None
         affected = _dependents(tx, entry.name)
     affected.pop(WILDCARD, None)
     for service in sorted(affected, key=lambda service: (service != name, service)):
-        chain_of(view, affected[service], datacenter=LOCAL)
+        _check_chain(view, affected[service], changed=key)
     gateways = {
         row.name: row
         for service in affected
@@ -279,6 +288,20 @@ def _check(tx: Transaction, key: tuple[str, str], entry: AnyConfigEntry) -> None
     }
     for _, row in sorted(gateways.items()):
         check_gateway(view, row, service_changed=True)
+
+
+def _check_chain(view: View, service: str, *, changed: tuple[str, str]) -> None:
+    """Refuse a chain that does not compile since the entry ``changed`` was written or deleted."""
+    try:
+        chain_of(view, service, datacenter=LOCAL)
+    except Refused as error:
+        cause = error.__cause__
+        if isinstance(cause, NoSubset) and changed == ("service-resolver", cause.service.lower()):
+            raise Refused(
+                f'{cause.used_by} uses the subset "{cause.subset}" of "{cause.service}", which '
+                "would no longer exist; change or delete that entry first"
+            ) from cause
+        raise
 
 
 def _dependents(tx: Transaction, name: str) -> dict[str, str]:
