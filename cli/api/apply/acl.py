@@ -11,19 +11,21 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from lictor.cli.api.acl_review import ACLWrite, remarks_on, show_remarks
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
 from lictor.process.errors import error_prefix
 from lictor.registry.model.apply import POLICY, ROLE, WriteProblem
+from lictor.remarks import Remark
 
 from .acl_items import acl_item, linked_policies
 from .changes import Change, Item
 
 LISTS: Final = {POLICY: "/v1/acl/policies", ROLE: "/v1/acl/roles"}
 NOUNS: Final = {POLICY: "policy", ROLE: "role"}
-MAX_NAMED: Final = 20
-"""Of the tokens and roles that lose one policy or role."""
 
 
 def read_acl_items(agent: HTTPClient, ids: Collection[str]) -> Iterator[Item]:
@@ -47,7 +49,10 @@ def in_order(changes: Sequence[Change]) -> list[Change]:
 def problems_of(
     agent: HTTPClient, changes: Sequence[Change], desired: Mapping[str, Item]
 ) -> Iterator[WriteProblem]:
-    """Why ``changes`` of policies and roles would fail, or leave a desired role incomplete."""
+    """Why ``changes`` of policies and roles would fail, or leave a desired role incomplete.
+
+    The other remarks of the dry run are printed.
+    """
     if not changes:
         return
     with error_prefix("Error checking the token's permissions"):
@@ -55,39 +60,35 @@ def problems_of(
         may_write = agent.get("/v1/lictor/acl/explain", query).decode(dict).get("Allowed")
     for change in () if may_write else changes:
         yield WriteProblem(id=change.id, error="the token lacks acl:write", denied=True)
-    links = [(role.id, id_) for role in desired.values() for id_ in linked_policies(role)]
-    outside = {id_ for _, id_ in links} - desired.keys()
-    missing = outside - {item.id for item in read_acl_items(agent, outside)}
+    with error_prefix("Error checking the policies and roles"):
+        remarks = remarks_on(agent, [_write_of(change, change.old) for change in changes])
+    show_remarks([_with_item(remark) for remark in remarks if remark.level != "refusal"])
+    for remark in remarks:
+        if remark.level == "refusal":
+            yield WriteProblem(id=remark.item, error=remark.text)
     pruned = {change.id for change in changes if change.new is None}
-    for role, id_ in links:
-        if id_ in missing or id_ in pruned:
-            cause = "does not exist" if id_ in missing else "would be pruned"
-            yield WriteProblem(id=role, error=f"it links to {id_}, which {cause}")
+    for role in desired.values():
+        for id_ in filter(pruned.__contains__, linked_policies(role)):
+            yield WriteProblem(id=role.id, error=f"it links to {id_}, which would be pruned")
 
 
-def holders_of(agent: HTTPClient, item: Item) -> str:
-    """The roles and tokens that link to a stored policy or role, in words; empty if none does."""
-    query = {NOUNS[item.kind]: _uuid(item)}
-    with error_prefix(f"Error listing what links to {item.id}"):
-        tokens = agent.get("/v1/acl/tokens", query).decode(list[dict[str, Any]])
-        roles = agent.get(LISTS[ROLE], query).decode(list) if item.kind == POLICY else []
-    names = [f'the role "{role["Name"]}"' for role in roles]
-    names += (f"the token {token['AccessorID']}" for token in tokens)
-    more = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + f" and {more} more" * (more > 0)
+def _with_item(remark: Remark) -> Remark:
+    return replace(remark, text=f"{remark.item}: {remark.text}") if remark.item else remark
+
+
+def _write_of(change: Change, stored: Item | None) -> ACLWrite:
+    kind, id_ = NOUNS[change.item.kind], _uuid(stored) if stored else ""  # I2
+    if change.new is None:
+        return ACLWrite(kind, id_, delete=True, item=change.id)
+    return ACLWrite(kind, id_, change.new.document, item=change.id)
 
 
 def write_acl_item(agent: HTTPClient, change: Change) -> bool:
     """Write ``change``, unless the record has changed. The ACL routes have no check-and-set."""
-    path = f"/v1/acl/{NOUNS[change.item.kind]}"
     now = _read_by_name(agent, change.item)
     if (now.modify_index if now else 0) != change.index:
         return False
-    path += f"/{_uuid(now)}" if now else ""  # I2
-    if change.new is None:
-        agent.delete(path)
-    else:
-        agent.put(path, body=change.new.document)
+    _write_of(change, now).send(agent)
     return True
 
 

@@ -42,7 +42,7 @@ TYPES: Final[dict[str, type]] = {POLICY: _Policy, ROLE: _Role}
 
 def written_item(kind: str, fields: Mapping[str, Any]) -> Item:
     """The policy or role in a file. Raises RegistryError or ValueError if it is invalid."""
-    record = _policy(fields) if kind == POLICY else _role(fields)
+    record = as_struct(fields, _Policy) if kind == POLICY else _role(fields)
     document = msgspec.json.decode(msgspec.json.encode(record))
     input_limits.check_entry(document)
     return acl_item(kind, document)
@@ -79,29 +79,12 @@ def _line(value: object) -> str:
     return to_json(value)
 
 
-def _policy(fields: Mapping[str, Any]) -> _Policy:
-    # imported here, so that a folder without policies is read faster
-    from lictor.registry.acl.policy import ignored_key, rules_problem
-    from lictor.registry.state.commands.acl.policies import check_policy_name
-
-    policy = as_struct(fields, _Policy)
-    check_policy_name(policy.name, allows_slash="/" in policy.name)
-    if policy.name.lower() == "global-management" or policy.name.lower().startswith("builtin/"):
-        raise ValueError(f'the name "{policy.name}" is reserved for a built-in policy')
-    if problem := rules_problem(policy.rules):
-        raise ValueError(problem)
-    if problem := ignored_key(policy.rules):
-        raise ValueError(f"{problem}; remove it, or correct its spelling")
-    return policy
-
-
 def _role(fields: Mapping[str, Any]) -> acl.ACLRole:
+    """The role as the servers would store it, so that an applied folder shows no difference."""
     from lictor.registry.state.commands.acl.links import linked_role  # the whole state store
-    from lictor.registry.state.commands.acl.policies import check_role_name
     from lictor.registry.state.store import State
 
     given = as_struct(fields, _Role)
-    check_role_name(given.name)
     role = acl.ACLRole(
         id="",
         name=given.name,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from lictor.cli.api.acl_review import ACLWrite, reviewed_write
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_json
@@ -21,7 +22,6 @@ from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import fetch
-from .losses import warn_of_losses
 from .output import Object, show
 
 group: Final = Group(
@@ -119,7 +119,7 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         "Config": _config(given),
     }
     with error_prefix("Error creating the auth method"):
-        answer = agent.put("/v1/acl/auth-method", body=body)
+        answer = reviewed_write(agent, ACLWrite("auth-method", body=body))
     show(answer, format, partial(output.method, meta=meta))
 
 
@@ -178,8 +178,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         with parsing_response():
             body = now | _words(given) | {"Config": before | config}
     with error_prefix(f'Error updating auth method "{name}"'):
-        answer = agent.put(f"/v1/acl/auth-method/{name}", body=body)
-        warn_of_losses(now, answer)
+        answer = reviewed_write(agent, ACLWrite("auth-method", name, body))
     show(answer, format, partial(output.method, meta=meta))
 
 
@@ -193,5 +192,5 @@ def delete(agent: HTTPClient, name: str) -> None:
     if not name:
         raise Failure("Error: -name is required")
     with error_prefix(f'Error deleting auth method "{name}"'):
-        agent.delete(f"/v1/acl/auth-method/{name}")
+        reviewed_write(agent, ACLWrite("auth-method", name, delete=True))
     echo(f'Auth method "{name}" deleted successfully')

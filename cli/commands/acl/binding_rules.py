@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from lictor.cli.api.acl_review import ACLWrite, reviewed_write
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
@@ -17,7 +18,6 @@ from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import BINDING_RULE, fetch
-from .losses import warn_of_losses
 from .output import Object, show
 from .templated import template_variables
 
@@ -61,7 +61,7 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
             raise UsageError(f"Error: -{name.replace('_', '-')} is required")
     body = {"AuthMethod": given["method"], **_words(given)}
     with error_prefix("Error creating the binding rule"):
-        answer = agent.put("/v1/acl/binding-rule", body=body)
+        answer = reviewed_write(agent, ACLWrite("binding-rule", body=body))
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 
@@ -133,8 +133,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         if body.get("BindType") != "templated-policy" and not given["bind_vars"]:
             body.pop("BindVars", None)
     with error_prefix(f'Error updating binding rule "{identity}"'):
-        answer = agent.put(f"/v1/acl/binding-rule/{identity}", body=body)
-        warn_of_losses(now, answer)
+        answer = reviewed_write(agent, ACLWrite("binding-rule", identity, body))
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 
@@ -149,5 +148,5 @@ def delete(agent: HTTPClient, id: str) -> None:
         raise Failure("Error: -id is required")
     identity = BINDING_RULE.chosen(agent, id)
     with error_prefix(f'Error deleting binding rule "{identity}"'):
-        agent.delete(f"/v1/acl/binding-rule/{identity}")
+        reviewed_write(agent, ACLWrite("binding-rule", identity, delete=True))
     echo(f'Binding rule "{identity}" deleted successfully')

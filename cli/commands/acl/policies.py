@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from lictor.cli.api.acl_review import ACLWrite, reviewed_write
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
@@ -13,13 +13,11 @@ from lictor.cli.console.formats import read_text
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, UsageError, error_prefix
 from lictor.process.terminal import echo
-from lictor.registry.errors import RegistryError
 
 from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import POLICY
-from .losses import warn_of_losses
 from .output import Object, show_policies
 
 group: Final = Group(
@@ -39,15 +37,7 @@ MISSING: Final = "Error: -id or -name is required"
 
 
 def _rules(text: str) -> str:
-    from lictor.registry.acl.policy import ignored_key  # the other commands need no parser
-
-    rules = read_text(text, failing="Error reading -rules")
-    if text and not rules.strip():
-        echo(f"Warning: {text} has no rules", err=True)
-    with suppress(RegistryError):  # the agent reports invalid rules
-        if problem := ignored_key(rules):
-            echo(f"Warning: {problem}", err=True)
-    return rules
+    return read_text(text, failing="Error reading -rules")
 
 
 @group.command("create", usage="-name NAME [options]", http=Http.SERVER, summary="Create a policy")
@@ -71,7 +61,7 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         "Datacenters": list(given["valid_datacenter"]) or None,
     }
     with error_prefix("Error creating the policy"):
-        answer = agent.put("/v1/acl/policy", body=body)
+        answer = reviewed_write(agent, ACLWrite("policy", body=body))
     show_policies(answer, format, partial(output.policy, meta=meta))
 
 
@@ -131,8 +121,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     base = {"ID": identity} if given["no_merge"] else now
     body = base | {key: value for key, value in changes.items() if value}
     with error_prefix(f'Error updating policy "{identity}"'):
-        answer = agent.put(f"/v1/acl/policy/{identity}", body=body)
-        warn_of_losses(now, answer)
+        answer = reviewed_write(agent, ACLWrite("policy", identity, body))
     show_policies(answer, format, partial(output.policy, meta=meta))
 
 
@@ -148,5 +137,5 @@ def delete(agent: HTTPClient, id: str, name: str) -> None:
         raise Failure(MISSING)
     identity = POLICY.chosen(agent, id, name)
     with error_prefix(f'Error deleting policy "{identity}"'):
-        agent.delete(f"/v1/acl/policy/{identity}")
+        reviewed_write(agent, ACLWrite("policy", identity, delete=True))
     echo(f'Policy "{identity}" deleted successfully')

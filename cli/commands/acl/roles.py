@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from lictor.cli.api.acl_review import ACLWrite, reviewed_write
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, TEXT, flag
@@ -24,7 +25,6 @@ from .grants import (
 )
 from .group import acl
 from .lookup import ROLE, fetch
-from .losses import warn_of_losses
 from .output import Object, show
 
 group: Final = Group(
@@ -64,7 +64,7 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         **_granted(agent, given),
     }
     with error_prefix("Error creating the role"):
-        answer = agent.put("/v1/acl/role", body=body)
+        answer = reviewed_write(agent, ACLWrite("role", body=body))
     show(answer, format, partial(output.role, meta=meta))
 
 
@@ -135,8 +135,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         body = with_grants(now, new, merging=set(new) - replaced)
         body |= {key: value for key, value in words.items() if value}
     with error_prefix(f'Error updating role "{identity}"'):
-        answer = agent.put(f"/v1/acl/role/{identity}", body=body)
-        warn_of_losses(now, answer)
+        answer = reviewed_write(agent, ACLWrite("role", identity, body))
     show(answer, format, partial(output.role, meta=meta))
 
 
@@ -152,5 +151,5 @@ def delete(agent: HTTPClient, id: str, name: str) -> None:
         raise Failure("Error: -id or -name is required")
     identity = ROLE.chosen(agent, id, name)
     with error_prefix(f'Error deleting role "{identity}"'):
-        agent.delete(f"/v1/acl/role/{identity}")
+        reviewed_write(agent, ACLWrite("role", identity, delete=True))
     echo(f'Role "{identity}" deleted successfully')

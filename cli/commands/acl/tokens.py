@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from lictor.cli.api.acl_review import ACLWrite, reviewed_write
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
@@ -26,7 +27,6 @@ from .grants import (
 )
 from .group import acl
 from .lookup import find_token, widened
-from .losses import warn_of_losses
 from .output import Object, show_token, show_tokens
 
 group: Final = Group(
@@ -82,7 +82,7 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
             "-templated-policy), a role (-role-name, -role-id) or an identity "
             "(-service-identity, -node-identity)."
         )
-    body: Object = {
+    fields: Object = {
         "AccessorID": given["accessor"],
         "SecretID": given["secret"],
         "Name": given["name"],
@@ -91,9 +91,10 @@ def create(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
         **granted(agent, given),
     }
     if given["expires_ttl"]:
-        body["ExpirationTTL"] = durations.format(given["expires_ttl"])
+        fields["ExpirationTTL"] = durations.format(given["expires_ttl"])
+    body = {key: value for key, value in fields.items() if value}
     with error_prefix("Error creating the token"):
-        answer = agent.put("/v1/acl/token", body={k: v for k, v in body.items() if v})
+        answer = reviewed_write(agent, ACLWrite("token", body=body))
     show_token(answer, format, partial(output.token, meta=meta))
 
 
@@ -195,8 +196,7 @@ def update(agent: HTTPClient, meta: bool, format: str, **given: Any) -> None:
     body = with_grants(now, new, merging=set(new) if keeps_all else merging)
     body |= {key: given[key.lower()] for key in ("Name", "Description") if given[key.lower()]}
     with error_prefix(f'Error updating token "{accessor}"'):
-        answer = agent.put(f"/v1/acl/token/{accessor}", body=body)
-        warn_of_losses(now, answer)
+        answer = reviewed_write(agent, ACLWrite("token", accessor, body))
     if keeps_all:
         echo("Note: the token keeps its grants; -no-merge removes them", err=True)
     show_token(answer, format, partial(output.token, meta=meta))
@@ -256,5 +256,5 @@ def delete(agent: HTTPClient, id: str, accessor_id: str) -> None:
         raise Failure("Error: -id is required")
     accessor = find_token(agent, _identity(id, accessor_id))
     with error_prefix(f'Error deleting token "{accessor}"'):
-        agent.delete(f"/v1/acl/token/{accessor}")
+        reviewed_write(agent, ACLWrite("token", accessor, delete=True))
     echo(f'Token "{accessor}" deleted successfully')

@@ -157,16 +157,8 @@ class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):
         return [f"acl-binding-rules/{self.id}"]
 
 
-ACLWrite: TypeAlias = (
-    SetToken
-    | DeleteToken
-    | SetPolicy
-    | DeletePolicy
-    | SetRole
-    | DeleteRole
-    | SetAuthMethod
-    | DeleteAuthMethod
-    | SetBindingRule
-    | DeleteBindingRule
+ACLDeletion: TypeAlias = (
+    DeleteToken | DeletePolicy | DeleteRole | DeleteAuthMethod | DeleteBindingRule
 )
+ACLWrite: TypeAlias = SetToken | SetPolicy | SetRole | SetAuthMethod | SetBindingRule | ACLDeletion
 """A user's write of one ACL record."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from lictor import phrases
@@ -39,29 +40,24 @@ class _Target(NamedTuple):
     is_deleted: bool
 
 
+_TARGETS: Final[dict[type[Command], tuple[str, str, Callable[[Any], str]]]] = {
+    commands.SetToken: ("token", "tokens", attrgetter("token.accessor_id")),
+    commands.DeleteToken: ("token", "tokens", attrgetter("accessor")),
+    commands.SetPolicy: ("policy", "policies", attrgetter("policy.id")),
+    commands.DeletePolicy: ("policy", "policies", attrgetter("id")),
+    commands.SetRole: ("role", "roles", attrgetter("role.id")),
+    commands.DeleteRole: ("role", "roles", attrgetter("id")),
+    commands.SetAuthMethod: ("auth method", "auth_methods", attrgetter("method.name")),
+    commands.DeleteAuthMethod: ("auth method", "auth_methods", attrgetter("name")),
+    commands.SetBindingRule: ("binding rule", "binding_rules", attrgetter("rule.id")),
+    commands.DeleteBindingRule: ("binding rule", "binding_rules", attrgetter("id")),
+}
+"""For each command: the noun and the table of its record, and how to get the record's key."""
+
+
 def _target_of(command: commands.ACLWrite) -> _Target:
-    match command:
-        case commands.SetToken():
-            return _Target("token", "tokens", command.token.accessor_id, is_deleted=False)
-        case commands.DeleteToken():
-            return _Target("token", "tokens", command.accessor, is_deleted=True)
-        case commands.SetPolicy():
-            return _Target("policy", "policies", command.policy.id, is_deleted=False)
-        case commands.DeletePolicy():
-            return _Target("policy", "policies", command.id, is_deleted=True)
-        case commands.SetRole():
-            return _Target("role", "roles", command.role.id, is_deleted=False)
-        case commands.DeleteRole():
-            return _Target("role", "roles", command.id, is_deleted=True)
-        case commands.SetAuthMethod():
-            name = command.method.name.lower()
-            return _Target("auth method", "auth_methods", name, is_deleted=False)
-        case commands.DeleteAuthMethod():
-            return _Target("auth method", "auth_methods", command.name.lower(), is_deleted=True)
-        case commands.SetBindingRule():
-            return _Target("binding rule", "binding_rules", command.rule.id, is_deleted=False)
-        case commands.DeleteBindingRule():
-            return _Target("binding rule", "binding_rules", command.id, is_deleted=True)
+    noun, table, key_of = _TARGETS[type(command)]
+    return _Target(noun, table, key_of(command).lower(), isinstance(command, commands.ACLDeletion))
 
 
 class Trial(NamedTuple):

@@ -63,15 +63,15 @@ REMEDY: Final = "first create another token with the policy global-management"
 
 
 def _changed_by(state: State, command: Command) -> set[Key]:
-    """The records that ``command`` may change or delete. A new record takes nothing away."""
+    """The records that ``command`` may change or delete. A new token takes nothing away."""
     match command:
         case SetToken(token=ACLToken(accessor_id=id_), exists=True) | DeleteToken(accessor=id_):
             return {("token", id_)}
-        case SetPolicy(exists=True):
+        case SetPolicy():
             return {("policy", command.policy.id)}
         case DeletePolicy():
             return {("policy", command.id)}
-        case SetRole(exists=True):
+        case SetRole():
             return {("role", command.role.id)}
         case DeleteRole():
             return {("role", command.id)}

@@ -35,3 +35,10 @@ interface Policy extends ACLLink {
   Datacenters?: string[] | null;
   ModifyIndex: number;
 }
+
+/** What the editors need of a token, policy or role. */
+interface ACLRecord {
+  AccessorID?: string;
+  ID?: string;
+  ModifyIndex: number;
+}

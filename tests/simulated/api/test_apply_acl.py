@@ -211,7 +211,7 @@ async def test_a_role_takes_blocks_and_no_write_lists_the_others(cluster, lictor
     [
         (policy("billing", 'key "a" {'), "line 1"),
         (policy("billing", Datacenters="dc1"), "Datacenters"),
-        (policy("billing", 'namespace "a" {}'), "remove"),
+        (policy("billing", 'keys "a" { policy = "deny" }'), "remove"),
         (
             policy("billing", 'key = [{ a { policy = "deny" } }] key "" { policy = "read" }'),
             "twice",

@@ -67,14 +67,20 @@ def read_auth_method(request: Request) -> Ask[AuthMethodResponse]:
 @route("PUT", "/v1/acl/auth-method/{name}", acl="acl:write", body=AuthMethodBody)
 async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
     """Create or update an auth method."""
+    body = await request.process_body(request.decode, AuthMethodBody)
+    command = await method_write(request, body, request.rest)
+    return await written(request, command, command.method, ReadAuthMethod, auth_method)
+
+
+async def method_write(request: Request, body: AuthMethodBody, path_name: str) -> SetAuthMethod:
+    """The command that writes an auth method. ``body`` names it if ``path_name`` is empty."""
     from lictor.registry.acl.auth.methods import settings_problem  # lazy: it loads OpenSSL
 
-    body = await request.process_body(request.decode, AuthMethodBody)
-    if request.rest and body.name not in {"", request.rest}:
+    if path_name and body.name not in {"", path_name}:
         raise bad_request("Name in the body differs from the name in the path")
     if body.type == "aws-iam":
         raise Refused(f'Type "aws-iam": {unsupported.AWS_IAM.reason}')
-    name = body.name or request.rest
+    name = body.name or path_name
     old = (await request.server.read(ReadAuthMethod(name))).value if name else None
     record = AuthMethod(
         name=name,
@@ -91,8 +97,7 @@ async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
     problem = await request.process_body(settings_problem, record)
     if not problem and record.token_name_format:
         problem = token_name_problem(record)
-    command = SetAuthMethod(record, problem, long_lived=body.max_token_ttl > MAX_TOKEN_TTL)
-    return await written(request, command, ReadAuthMethod, auth_method)
+    return SetAuthMethod(record, problem, long_lived=body.max_token_ttl > MAX_TOKEN_TTL)
 
 
 @route("DELETE", "/v1/acl/auth-method/{name}", acl="acl:write")
@@ -131,8 +136,13 @@ def read_binding_rule(request: Request) -> Ask[BindingRule]:
 @route("PUT", "/v1/acl/binding-rule/{id}", acl="acl:write", body=BindingRuleBody)
 async def write_binding_rule(request: Request) -> Reply[BindingRule]:
     """Create a binding rule, or update the one with the given ID."""
-    id_ = request.rest
     body = await request.process_body(request.decode, BindingRuleBody)
+    command = await rule_write(request, body, request.rest)
+    return await written(request, command, command.rule, ReadBindingRule, lambda rule: rule)
+
+
+async def rule_write(request: Request, body: BindingRuleBody, id_: str) -> SetBindingRule:
+    """The command that updates the binding rule ``id_``, or creates one if that is empty."""
     if body.id and body.id != id_:
         raise bad_request("ID in the body differs from the ID in the path")
     if id_ and uuid_problem(id_):
@@ -154,10 +164,9 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
     )
     by = (await server.read(ReadAuthMethod(method))).value if method else None
     problem = await request.offload(new_rule_problem, record, by) if by is not None else ""
-    command = SetBindingRule(
+    return SetBindingRule(
         record, exists=bool(id_), problem=problem, binds_policy=body.bind_type == "policy"
     )
-    return await written(request, command, ReadBindingRule, lambda rule: rule)
 
 
 @route("DELETE", "/v1/acl/binding-rule/{id}", acl="acl:write")

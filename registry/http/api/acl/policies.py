@@ -50,12 +50,7 @@ def list_policies(_: Request) -> Ask[list[PolicyListEntry]]:
 @route("PUT", "/v1/acl/policy", acl="acl:write", body=PolicyBody)
 def create_policy(request: Request) -> Awaitable[Reply[Policy]]:
     """Create a policy."""
-    body = request.decode(PolicyBody)
-    if body.id:
-        raise bad_request(
-            "remove ID, which the server assigns; to update a policy, put its ID in the path"
-        )
-    return _write_policy(request, body, "")
+    return _write_policy(request, request.decode(PolicyBody), "")
 
 
 @route("GET", "/v1/acl/policy/{id}", acl="acl:read", reads=BLOCKING)
@@ -68,21 +63,22 @@ def read_policy(request: Request) -> Ask[Policy]:
 @route("PUT", "/v1/acl/policy/{id}", acl="acl:write", body=PolicyBody)
 def change_policy(request: Request) -> Awaitable[Reply[Policy]]:
     """Update a policy."""
-    body = request.decode(PolicyBody)
-    if body.id and body.id != request.rest:
-        raise bad_request("ID in the body differs from the ID in the path")
-    if request.rest and uuid_problem(request.rest):
-        raise Refused("the policy's ID in the path is not a UUID")
-    return _write_policy(request, body, request.rest.lower())
+    return _write_policy(request, request.decode(PolicyBody), request.rest)
 
 
 @route("DELETE", "/v1/acl/policy/{id}", acl="acl:write")
 async def delete_policy(request: Request) -> Propose[bool]:
     """Delete a policy; an unknown ID is a 404."""
-    id_ = checked_uuid(request.required(NO_POLICY_ID), "policy")
+    command = policy_deletion(request.required(NO_POLICY_ID))
+    return await deleted(request, command, ReadPolicy(command.id), "policy")
+
+
+def policy_deletion(given_id: str) -> DeletePolicy:
+    """The command that deletes a policy."""
+    id_ = checked_uuid(given_id, "policy")
     if id_ == READ_ONLY.id:
         raise Refused(f"the policy {READ_ONLY.name} is built in, and cannot be deleted")
-    return await deleted(request, DeletePolicy(id_), ReadPolicy(id_), "policy")
+    return DeletePolicy(id_)
 
 
 @route("GET", "/v1/acl/policy/name/{name}", acl="acl:read", reads=BLOCKING)
@@ -97,10 +93,28 @@ def _one_policy(question: ReadPolicy) -> Ask[Policy]:
 
 
 async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[Policy]:
-    """Update the policy ``id_``, or create one if that is empty."""
+    _check_policy_id(body, id_)  # a malformed request is reported first
     await run_deferred_check(request, in_primary=True)  # before the rules are parsed
+    command = await policy_write(request, body, id_)
+    return await written(request, command, command.policy, ReadPolicy, policy)
+
+
+def _check_policy_id(body: PolicyBody, id_: str) -> None:
+    if body.id and not id_:
+        raise bad_request(
+            "remove ID, which the server assigns; to update a policy, put its ID in the path"
+        )
+    if body.id and body.id != id_:
+        raise bad_request("ID in the body differs from the ID in the path")
+    if id_ and uuid_problem(id_):
+        raise Refused("the policy's ID in the path is not a UUID")
+
+
+async def policy_write(request: Request, body: PolicyBody, id_: str) -> SetPolicy:
+    """The command that updates the policy ``id_``, or creates one if that is empty."""
+    _check_policy_id(body, id_)
     record = ACLPolicy(
-        id=id_ or uuid4(request.context.runtime.rng),
+        id=id_.lower() or uuid4(request.context.runtime.rng),
         name=body.name,
         description=body.description,
         rules=body.rules,
@@ -109,8 +123,7 @@ async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[P
         modify_index=0,
     )
     problem = _builtin_problem(record) or await request.process_body(rules_problem, body.rules)
-    command = SetPolicy(record, exists=bool(id_), problem=problem, allows_slash="/" in body.name)
-    return await written(request, command, ReadPolicy, policy)
+    return SetPolicy(record, exists=bool(id_), problem=problem, allows_slash="/" in body.name)
 
 
 def _builtin_problem(record: ACLPolicy) -> str:
@@ -147,7 +160,12 @@ def read_role(request: Request) -> Ask[Role]:
 @route("PUT", "/v1/acl/role/{id}", acl="acl:write", body=RoleBody)
 def write_role(request: Request) -> Awaitable[Reply[Role]]:
     """Create a role, or update the one with the given ID."""
-    body, id_ = request.decode(RoleBody), request.rest
+    command = role_write(request, request.decode(RoleBody), request.rest)
+    return written(request, command, command.role, ReadRole, role)
+
+
+def role_write(request: Request, body: RoleBody, id_: str) -> SetRole:
+    """The command that updates the role ``id_``, or creates one if that is empty."""
     if body.id and body.id != id_:
         raise bad_request("ID in the body differs from the ID in the path")
     if id_ and uuid_problem(id_):
@@ -163,7 +181,7 @@ def write_role(request: Request) -> Awaitable[Reply[Role]]:
         create_index=0,
         modify_index=0,
     )
-    return written(request, SetRole(record, exists=bool(id_), keeps_order=True), ReadRole, role)
+    return SetRole(record, exists=bool(id_), keeps_order=True)
 
 
 @route("DELETE", "/v1/acl/role/{id}", acl="acl:write")

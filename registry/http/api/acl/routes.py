@@ -17,8 +17,9 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.rate_limits import retry_overloaded
+from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands.log_entry import AnyCommand
-from lictor.registry.model.questions.acl import ReadPolicy, ReadRole, ReadToken
+from lictor.registry.model.questions.acl import ReadOwnToken, ReadPolicy, ReadRole, ReadToken
 from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
@@ -29,7 +30,7 @@ READ_TRIES: Final = 10
 """Attempts to read back a write while a rate limit rejects the read."""
 
 
-def _require_acls_enabled(request: Request) -> None:
+def require_acls_enabled(request: Request) -> None:
     """Reject every request with 401 if ACLs are disabled."""
     if not request.config.acl_enabled:
         raise StatusError(401, DISABLED, code=ErrorCode.ACL_DISABLED)
@@ -48,7 +49,7 @@ route = RouteTable(
     audit=AUDIT_DENIED,
     in_primary=True,
     quirks=RPC_WITH_INDEX,
-    gate=_require_acls_enabled,
+    gate=require_acls_enabled,
 )
 
 
@@ -83,19 +84,33 @@ def read_list[T](question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
 async def written[T](
     request: Request,
     command: AnyCommand,
+    record: object,
     question: Callable[[str], Question],
     show: Callable[[Any], T],
 ) -> Reply[T]:
-    """Propose ``command``, then read the record back with ``question`` and return it."""
+    """Propose ``command``, then read its ``record`` back with ``question`` and return that."""
     key = await request.write(command)
     read = partial(_stored_record, request, question(str(key)))
     try:
         found = await retry_overloaded(read, request.context.runtime.clock, tries=READ_TRIES)
     except Overloaded as error:  # a 429 would imply that nothing was written
         raise Unavailable(f"{key} was written, and could not be read back: {error}") from error
+    except (
+        PermissionDenied
+    ):  # the write took the caller's access; a 403 would deny that it was made
+        found = await _own_token(request, str(key)) or record
     if found is None:  # deleted concurrently
         raise PermissionDenied(NOT_FOUND, code=ErrorCode.ACL_NOT_FOUND)
     return Reply.of(show(found))
+
+
+async def _own_token(request: Request, accessor: str) -> ACLToken | None:
+    """The request's token, which needs no permission to read, if it has this accessor ID."""
+    with suppress(PermissionDenied):  # it was deleted meanwhile
+        token: ACLToken | None = (await request.server.read(ReadOwnToken(request.secret))).value
+        if token is not None and token.accessor_id == accessor:
+            return token
+    return None
 
 
 async def deleted(

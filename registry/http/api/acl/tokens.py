@@ -92,7 +92,7 @@ def list_tokens(request: Request) -> Ask[list[Token]]:
 @route("PUT", "/v1/acl/token", acl="acl:write", body=TokenBody)
 def create_token(request: Request) -> Awaitable[Reply[Token]]:
     """Create a token."""
-    return _create(request, request.decode(TokenBody))
+    return _written(request, _creation(request, request.decode(TokenBody)))
 
 
 @route("GET", "/v1/acl/token/self", acl="public", reads=BLOCKING)
@@ -114,23 +114,38 @@ def read_token(request: Request) -> Ask[Token] | Awaitable[Reply[ExpandedToken]]
 def change_token(request: Request) -> Awaitable[Reply[Token]]:
     """Update a token."""
     body = request.decode(TokenBody)
-    if body.accessor_id and body.accessor_id != request.rest:
+    _check_accessor(body, request.rest)
+    return _written(request, token_write(request, body, request.rest))
+
+
+def _check_accessor(body: TokenBody, accessor: str) -> None:
+    if body.accessor_id and body.accessor_id != accessor:
         raise bad_request("AccessorID in the body differs from that in the path")
-    if not request.rest:
-        return _create(request, body)
-    return _write(request, _record(body, _accessor(request.rest), body.secret_id), body, old=True)
+
+
+def token_write(request: Request, body: TokenBody, accessor: str) -> SetToken:
+    """The command that updates the token ``accessor``, or creates one if that is empty."""
+    if not accessor:
+        return _creation(request, body)
+    _check_accessor(body, accessor)
+    return _command(request, _record(body, _accessor(accessor), body.secret_id), body, old=True)
 
 
 @route("DELETE", "/v1/acl/token/{accessor}", acl="acl:write")
 async def delete_token(request: Request) -> Propose[bool]:
     """Delete a token by its accessor ID; an unknown ID is a 404."""
-    if uuid_problem(request.required(NO_ID)):
+    command = await token_deletion(request, request.required(NO_ID))
+    return await deleted(request, command, ReadToken(command.accessor), "token")
+
+
+async def token_deletion(request: Request, accessor: str) -> DeleteToken:
+    """The command that deletes a token other than the request's."""
+    if uuid_problem(accessor):
         raise Refused("the AccessorID in the path is not a UUID")
-    accessor = request.rest.lower()
-    own = (await request.server.read(ReadOwnToken(request.secret))).value
-    if own is not None and own.accessor_id == accessor:
+    caller = (await request.server.read(ReadOwnToken(request.secret))).value
+    if caller is not None and caller.accessor_id == accessor.lower():
         raise Refused("a token cannot delete itself; send the request with another token")
-    return await deleted(request, DeleteToken(accessor), ReadToken(accessor), "token")
+    return DeleteToken(accessor.lower())
 
 
 @route("PUT", "/v1/acl/token/{accessor}/clone", acl="acl:write", body=TokenBody)
@@ -151,7 +166,7 @@ async def clone_token(request: Request) -> Reply[Token]:
         description=body.description or old.description,
     )
     command = SetToken(copy, long_lived=_is_long_lived(request, copy, 0), keeps_order=True)
-    return await written(request, command, ReadToken, token)
+    return await _written(request, command)
 
 
 def _is_long_lived(request: Request, record: ACLToken, ttl: int) -> bool:
@@ -160,13 +175,13 @@ def _is_long_lived(request: Request, record: ACLToken, ttl: int) -> bool:
     return max(ttl, record.expires_at - now) > MAX_TOKEN_TTL
 
 
-def _create(request: Request, body: TokenBody) -> Awaitable[Reply[Token]]:
+def _creation(request: Request, body: TokenBody) -> SetToken:
     new = uuid4(request.context.runtime.rng)
     accessor = _accessor(body.accessor_id) if body.accessor_id else new
     record = _record(body, accessor, body.secret_id or secret_uuid())
     if body.auth_method:
         raise Refused("remove AuthMethod, which only a login sets")
-    return _write(request, record, body, old=False)
+    return _command(request, record, body, old=False)
 
 
 def _accessor(text: str) -> str:
@@ -194,12 +209,13 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
     )
 
 
-def _write(
-    request: Request, record: ACLToken, body: TokenBody, *, old: bool
-) -> Awaitable[Reply[Token]]:
+def _command(request: Request, record: ACLToken, body: TokenBody, *, old: bool) -> SetToken:
     if body.rules:
         raise Refused("Rules is only for legacy tokens; put them in a policy, and link that")
     ttl = body.expiration_ttl
     long_lived = not old and _is_long_lived(request, record, ttl)
-    command = SetToken(record, exists=old, ttl=ttl, long_lived=long_lived, keeps_order=True)
-    return written(request, command, ReadToken, token)
+    return SetToken(record, exists=old, ttl=ttl, long_lived=long_lived, keeps_order=True)
+
+
+def _written(request: Request, command: SetToken) -> Awaitable[Reply[Token]]:
+    return written(request, command, command.token, ReadToken, token)

@@ -68,7 +68,9 @@ def lasting_managers(state: State, datacenter: str) -> Iterator[ACLToken]:
 
 def all_managers(state: State, datacenter: str) -> Iterator[ACLToken]:
     """Every manager. This scans the tokens."""
-    return (each for each in metered(state.tokens.rows.values()) if manages(state, each, datacenter))
+    return (
+        each for each in metered(state.tokens.rows.values()) if manages(state, each, datacenter)
+    )
 
 
 def _policies(state: State, token: ACLToken) -> Iterator[ACLPolicy]:

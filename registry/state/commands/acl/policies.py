@@ -33,7 +33,8 @@ def set_policy(tx: Transaction, command: SetPolicy) -> str:
         exist, or the change would restrict global-management.
     """
     policy, policies = command.policy, tx.state.policies
-    check_policy_name(policy.name, allows_slash=command.allows_slash)
+    pattern = _SLASHED_POLICY_NAME if command.allows_slash else _POLICY_NAME
+    _check_name("policy", policy.name, pattern)
     old = policies.rows.get(policy.id)
     if command.exists and old is None:
         raise Refused(f"there is no policy {policy.id} to update")
@@ -48,16 +49,6 @@ def set_policy(tx: Transaction, command: SetPolicy) -> str:
     if command.problem:
         raise Refused(command.problem)
     return tx.put(policies, policy, anew=True).id
-
-
-def check_policy_name(name: str, *, allows_slash: bool) -> None:
-    """Raise Refused unless a policy may have this name."""
-    _check_name("policy", name, _SLASHED_POLICY_NAME if allows_slash else _POLICY_NAME)
-
-
-def check_role_name(name: str) -> None:
-    """Raise Refused unless a role may have this name."""
-    _check_name("role", name, _ROLE_NAME)
 
 
 def _check_name(what: str, name: str, pattern: re.Pattern[str]) -> None:
@@ -91,7 +82,7 @@ def set_role(tx: Transaction, command: SetRole) -> str:
         Refused: its name is invalid or taken, or a link or the role to update does not exist.
     """
     role, roles = command.role, tx.state.roles
-    check_role_name(role.name)
+    _check_name("role", role.name, _ROLE_NAME)
     if command.exists and role.id not in roles.rows:
         raise Refused(f"there is no role {role.id} to update")
     if any(other.id != role.id for other in roles.by("name", role.name.lower())):

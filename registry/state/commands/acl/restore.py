@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from lictor.registry.model.acl import MANAGEMENT_ID, Link, secret_digest
+from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Link, secret_digest
 from lictor.registry.model.commands.cluster import CompleteRestore
 from lictor.registry.model.records import UsedSeeds
 from lictor.registry.state.commands.seeds import MAX_REVOKED, deleted_tokens, token_seed
@@ -12,6 +12,7 @@ from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.store import ONLY, State
 
 from .bootstrap import reset_index
+from .managers import lasting_managers
 
 
 def keep_revocations(state: State, restored: State, command: CompleteRestore) -> None:
@@ -22,12 +23,20 @@ def keep_revocations(state: State, restored: State, command: CompleteRestore) ->
     """
     if consul_owns(restored):
         return  # the tokens are replicated from Consul
+    had_manager = _has_manager(restored)
     deleted = _deleted_since(state, restored, command) if command.keeps_deletions else []
     for accessor in deleted:
         restored.tokens.delete(accessor, index=restored.index)
     if "acl" not in state.cursors.rows:  # or else the primary datacenter has the global tokens
         _keep_management(state, restored, command.requested_by, has_dropped_tokens=bool(deleted))
+        if had_manager and not _has_manager(restored):
+            _make_manager(state, restored, command.requested_by)
     _record_displaced(state, restored)
+
+
+def _has_manager(state: State) -> bool:
+    """A command does not know its datacenter, so only policies for all datacenters count."""
+    return any(lasting_managers(state, datacenter=""))
 
 
 def _keep_management(
@@ -101,9 +110,16 @@ def _keep_token(state: State, restored: State, accessor: str) -> None:
         or all(link.id != MANAGEMENT_ID for link in token.policies)
     ):
         return
-    if accessor in restored.tokens.rows:
+    if accessor not in restored.tokens.rows:
+        _make_manager(state, restored, accessor)
+
+
+def _make_manager(state: State, restored: State, accessor: str) -> None:
+    """Copy a token that has ``acl:write``, with global-management as its only link."""
+    token = state.tokens.rows.get(accessor)
+    if token is None or accessor == ANONYMOUS_ID:
         return
-    if restored.tokens.count("secret", secret_digest(token.secret_id)):
+    if restored.tokens.entry("secret", secret_digest(token.secret_id)).keys() - {accessor}:
         return
     if MANAGEMENT_ID not in restored.policies.rows:
         restored.policies.put(state.policies.rows[MANAGEMENT_ID], index=restored.index)

@@ -4,7 +4,6 @@ import pytest
 from support.mentions import Mentions
 
 from lictor.cli.commands.acl.lookup import merged, node_identities, service_identities
-from lictor.cli.commands.acl.losses import losses
 from lictor.process.errors import Failure
 
 ACCESSOR = "6a253114-3a2e-4bd0-9a52-7e6f4d8a1c00"
@@ -315,22 +314,13 @@ def test_bind_vars_and_previews_send_their_variables(lictor, agent):
     assert ('node "n1" {}' in shown, json.loads(agent.bodies[preview])) == (True, {"Name": "n1"})
 
 
-def web_in(*datacenters):
-    return {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": datacenters}]}
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "expected"),
-    [
-        (web_in("a"), web_in(), []),
-        (web_in("a", "b"), web_in("a"), ['"web" in b']),
-        (web_in(), web_in("a"), ['"web" outside a']),
-        ({"Rules": ""}, {"Rules": "", "Datacenters": ["a"]}, ["outside a"]),
-        ({"Rules": 'acl = "read"\nmesh = "read"'}, {"Rules": '{"acl": "read"}'}, ["mesh read"]),
-        ({"BindName": "r"}, {"BindName": "r", "Selector": "a == b"}, ['"r" to every login']),
-        ({"Config": {"BoundIssuer": "a"}, "Future": 1}, {"Config": {}}, ["Future", "BoundIssuer"]),
-        (TOKEN, TOKEN | {"Description": "", "Policies": [{"ID": "p1", "Name": "renamed"}]}, []),
-    ],
-)
-def test_losses_are_the_grants_rules_and_settings_that_are_gone(before, after, expected):
-    assert list(losses(before, after)) == [Mentions(each) for each in expected]
+@pytest.mark.parametrize("kind", ["token", "policy", "role", "auth-method", "binding-rule"])
+@pytest.mark.parametrize(("level", "code"), [("warning", 0), ("refusal", 1)])
+def test_a_deletion_shows_the_remarks_of_its_dry_run(lictor, agent, kind, level, code):
+    deletion = f"DELETE /v1/acl/{kind}/{ACCESSOR}"
+    remarks = {"Remarks": [{"Level": level, "Text": "mind this"}]}
+    agent.answers |= {"POST /v1/lictor/acl/dry-run": remarks, deletion: True}
+    flag = "-name" if kind == "auth-method" else "-id"
+    outcome = lictor("acl", kind, "delete", f"{flag}={ACCESSOR}")
+    assert (outcome.code, outcome.stderr) == (code, Mentions("mind this"))
+    assert (deletion in agent.requests) == (code == 0)

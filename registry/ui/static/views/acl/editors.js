@@ -28,6 +28,9 @@ function picker(legend, all, linked = []) {
     "aria-label": `Filter ${legend.toLowerCase()}`,
     placeholder: "Filter",
     "data-disposable": true,
+    onkeydown: (/** @type {KeyboardEvent} */ event) => {
+      if (event.key === "Enter") event.preventDefault(); // it would submit the form
+    },
     oninput: () => {
       for (const { Name, label } of choices) label.hidden = !Name.toLowerCase().includes(filter.value.toLowerCase());
     },

@@ -2,7 +2,7 @@
 
 import { badge, mono, tags, time } from "../../components/badges.js";
 import { inline } from "../../components/fields.js";
-import { live } from "../../components/live.js";
+import { ifWritable, live } from "../../components/live.js";
 import { code, heading, link, linkButton, tabs } from "../../components/page.js";
 import { state } from "../../components/states.js";
 import { matching, results, sortBy, toolbar } from "../../components/table.js";
@@ -139,8 +139,9 @@ const TABS = [
 export function aclList(signal, kind) {
   if (!settings.aclEnabled) return [heading("Access control"), disabled()];
   const [path, current, view] = TABS.find(([name]) => name === kind) ?? TABS[0];
+  const actions = ifWritable(signal, ["acl", ""], linkButton("Create", to(["acls", path, "create"]), "primary"));
   return [
-    heading("Access control", { actions: linkButton("Create", to(["acls", path, "create"]), "primary") }),
+    heading("Access control", { actions }),
     tabs(
       TABS.map(([name, text]) => [text, to(["acls", name])]),
       current,

@@ -1,20 +1,22 @@
 /** One token, policy or role: viewing, creating, editing and deleting it. */
 
 import { mono, tags, time } from "../../components/badges.js";
-import { conflict } from "../../components/diff.js";
 import { otherFacts } from "../../components/fields.js";
-import { cancelTo, confirm, form, toast } from "../../components/form.js";
 import { ifWritable, live, once } from "../../components/live.js";
 import { button, code, copyButton, facts, heading, linkButton } from "../../components/page.js";
 import { behindShow } from "../../components/secrets.js";
-import { read, request } from "../../core/api.js";
-import { h } from "../../core/dom.js";
-import { hasParam, navigate, to } from "../../core/location.js";
+import { failure, state } from "../../components/states.js";
+import { APIError, mayAccess, read } from "../../core/api.js";
+import { h, replace } from "../../core/dom.js";
+import { hasParam, to } from "../../core/location.js";
 import { settings } from "../../core/session.js";
-import { curl, lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { policyEditor, roleEditor, tokenEditor } from "./editors.js";
 import { aclList, GRANTS, grantsOf } from "./lists.js";
+import { askToDelete, editor } from "./writes.js";
+
+/** How the IDs of the records start that cannot be deleted. */
+const BUILT_IN = "00000000-0000-0000-0000-0000000000";
 
 /**
  * @template T
@@ -100,100 +102,79 @@ const ROLE = {
   consequence: "Every token that links this role loses its permissions at once.",
 };
 
-/**
- * The fields of `record` that `draft` has, as text for a diff.
- * @param {object} record
- * @param {object} draft
- */
-function asText(record, draft) {
-  const line = (/** @type {string} */ name) => {
-    const value = Reflect.get(record, name) ?? [];
-    return `${name}: ${typeof value === "string" ? value : JSON.stringify(value)}`;
-  };
-  return Object.keys(draft).map(line).join("\n");
-}
+/** @param {string} noun */
+const missing = (noun) => state("Not found", `This ${noun} does not exist. It may have been deleted.`);
 
 /**
- * @template {{ModifyIndex: number}} T
+ * The editor of the record `id` or of a new one, if the user may write it.
+ * @template {ACLRecord} T
+ * @param {import("./writes.js").Page} page
  * @param {Kind<T>} kind
  * @param {string} [id]
- * @param {T} [record]
  */
-async function editor({ noun, plural, source, edit }, id, record) {
-  const { fields, body, flags } = await edit(record);
-  const path = id ? `acl/${noun}/${id}` : `acl/${noun}`;
-  let seen = record;
-  const whole = () => ({ ...seen, ...body(), SecretID: undefined, Hash: undefined });
-
-  async function submit() {
-    if (id) {
-      // The ACL API has no check-and-set, so this misses only a write in the next milliseconds.
-      const [before, now] = [seen, await read(source(id))];
-      seen = now;
-      if (now.ModifyIndex !== before?.ModifyIndex) return conflict(asText(now, body()), asText(body(), body()));
-    }
-    const saved = await request("PUT", path, { body: whole() });
-    toast(`Saved the ${noun}`);
-    return navigate(to(["acls", plural, saved.AccessorID ?? saved.ID]), { replace: true });
+async function editorIfWritable(page, kind, id) {
+  if (!(await mayAccess("write", "acl", "", page.signal))) {
+    return failure(new APIError(403, "Permission denied", "permission-denied"), "acl:write");
   }
-
-  const hasFlags = () => !(seen && "TemplatedPolicies" in seen);
-  const command = () =>
-    hasFlags() ? lictor(`acl ${noun} ${id ? "update" : "create"}`, { id, ...flags() }) : curl("PUT", path, whole());
-  return form({ fields, action: "Save", command, submit, cancel: cancelTo(to(["acls", plural, ...(id ? [id] : [])])) });
+  const record = id ? await read({ ...kind.source(id), missing: null }, page.signal) : undefined;
+  return record === null ? missing(kind.noun) : editor(page, kind, record);
 }
 
 /**
- * @template {{ModifyIndex: number}} T
+ * @template {ACLRecord} T
  * @param {AbortSignal} signal
  * @param {Kind<T>} kind
  * @param {string} id
  */
-function page(signal, kind, id) {
-  const { noun, plural, source, title, show, consequence } = kind;
+function recordPage(signal, kind, id) {
+  const { noun, plural, source, title, show } = kind;
   /** @type {import("../../components/page.js").Link[]} */
   const parents = [
     ["Access control", to(["acls"])],
     [plural.charAt(0).toUpperCase() + plural.slice(1), to(["acls", plural])],
   ];
-  if (id === "create") return [heading(`New ${noun}`, { parents }), once(signal, "acl:write", () => editor(kind))];
-  if (hasParam("edit"))
-    return [
-      heading(`Edit ${noun}`, { parents }),
-      once(signal, "acl:write", async () => editor(kind, id, await read(source(id), signal))),
-    ];
+  const [content, actions] = [h("div", { class: "stack" }), h("span")];
+  /** @type {import("./writes.js").Page} */
+  const page = {
+    signal,
+    end(outcome) {
+      actions.remove();
+      replace(content, outcome);
+    },
+  };
+  if (id === "create" || hasParam("edit")) {
+    const stored = id === "create" ? undefined : id;
+    content.append(once(signal, "acl:write", () => editorIfWritable(page, kind, stored)));
+    return [heading(`${stored ? "Edit" : "New"} ${noun}`, { parents }), content];
+  }
 
-  const askToDelete = () =>
-    confirm(signal, `Delete this ${noun}?`, {
-      detail: consequence,
-      command: lictor(`acl ${noun} delete`, { id }),
-      action: "Delete",
-      async submit() {
-        await request("DELETE", `acl/${noun}/${id}`);
-        toast(`Deleted the ${noun}`);
-        navigate(to(["acls", plural]));
-      },
-    });
-  const actions = ifWritable(
+  const offered = ifWritable(
     signal,
     ["acl", ""],
-    button("Delete", askToDelete, "danger"),
+    !id.startsWith(BUILT_IN) && button("Delete", () => askToDelete(page, kind, id), "danger"),
     linkButton("Edit", to(["acls", plural, id], { edit: true }), "primary"),
   );
   const top = heading(noun.charAt(0).toUpperCase() + noun.slice(1), { parents, actions });
-  return [
-    top,
-    live(signal, [source(id)], (record) => {
+  /** @type {Source<T | null>} */
+  const stored = { ...source(id), missing: null };
+  content.append(
+    live(signal, [stored], (record) => {
+      if (!record) {
+        offered.remove();
+        return missing(noun);
+      }
+      if (!actions.contains(offered)) actions.append(offered);
       top.querySelector("h1")?.replaceChildren(title(record));
       return show(record);
     }),
-  ];
+  );
+  return [top, content];
 }
 
 /** @type {View} */
 export function aclRecord(signal, plural, id) {
-  if (settings.aclEnabled && plural === "tokens") return page(signal, TOKEN, id);
-  if (settings.aclEnabled && plural === "policies") return page(signal, POLICY, id);
-  if (settings.aclEnabled && plural === "roles") return page(signal, ROLE, id);
+  if (settings.aclEnabled && plural === "tokens") return recordPage(signal, TOKEN, id);
+  if (settings.aclEnabled && plural === "policies") return recordPage(signal, POLICY, id);
+  if (settings.aclEnabled && plural === "roles") return recordPage(signal, ROLE, id);
   return aclList(signal);
 }
