@@ -144,7 +144,8 @@ def _readable(caller: Authorizer, question: Question, value: Any) -> Any:
             return {name: tags for name, tags in value.items() if name in services}
         case prepared_queries.ListQueries():
             return [query for query in value if caller.allows("query", query.name, "read")]
-    return _readable_instances(caller, question, value)
+        case _:
+            return _readable_instances(caller, question, value)
 
 
 def _readable_instances(caller: Authorizer, question: Question, value: Any) -> Any:
@@ -160,7 +161,8 @@ def _readable_instances(caller: Authorizer, question: Question, value: Any) -> A
             return value if is_whole else replace(value, nodes=tuple(found), distances=())
         case prepared_queries.ExecuteQuery() | prepared_queries.FailOverQuery():
             return value  # the query's stored token shows these instances to every caller
-    raise AssertionError(f"no rule decides who may see the answer to {type(question).__name__}")
+        case _:
+            raise AssertionError(f"no rule filters the answer to {type(question).__name__}")
 
 
 def _instances(

@@ -156,9 +156,9 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         samples += await _samples(request, found, access)
     datacenter = request.config.datacenter
     warnings = (
-        caller and await request.offload(call_ends.source_warning, caller, datacenter),
-        callee and call_ends.destination_warning(callee, datacenter),
-        allowed and (label.reason or tcp.reason) and SOME_DENY,
+        await request.offload(call_ends.source_warning, caller, datacenter) if caller else "",
+        call_ends.destination_warning(callee, datacenter) if callee else "",
+        SOME_DENY if allowed and (label.reason or tcp.reason) else "",
     )
     considered = [
         ConsideredIntention(
