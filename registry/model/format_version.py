@@ -210,6 +210,8 @@ class Since:
     """Servers prove tokens to each other, and a server key on Raft streams."""
     KEPT_DELETIONS: Final = 14
     """A restore keeps deleted tokens deleted."""
+    INTENTION_TIMES: Final = 14
+    """An intention that a config entry writes has the times of its creation and its last change."""
     DELETE_STEPS: Final = 14
     """The history records which entries are the steps of one recursive delete."""
     FORMER_LOCKS: Final = 14

@@ -40,7 +40,10 @@ class ListKeyDeletes(Question, frozen=True, tag="ListKeyDeletes"):
 
 
 class PlanUndelete(Question, frozen=True, tag="PlanUndelete"):
-    """How to bring back what one delete removed of a key or prefix. Value: ``UndeletePlan``."""
+    """How to bring back what one delete removed of a key or prefix.
+
+    Value: ``UndeletePlan``, or ``None`` if no such delete is known.
+    """
 
     key: str
     recurse: bool

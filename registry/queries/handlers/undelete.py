@@ -9,7 +9,6 @@ from typing import Final
 from lictor.prefixes import common_prefix
 from lictor.registry.acl.permissions import require_all
 from lictor.registry.compat.encoding import units_of
-from lictor.registry.errors import NotFound
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.history import (
     KeyCoverage,
@@ -104,7 +103,9 @@ def _rows(
         )
 
 
-def _plan_for(view: View, caller: Caller, question: PlanUndelete, _: Matches) -> UndeletePlan:
+def _plan_for(
+    view: View, caller: Caller, question: PlanUndelete, _: Matches
+) -> UndeletePlan | None:
     if not question.recurse:
         caller.require("key", question.key, "write")
         return plan_undelete(view, question)
@@ -123,12 +124,8 @@ def plan_undelete(
     may_write: Callable[[str], bool] = _any,
     may_read: Callable[[str], bool] = _any,
     concerns: Concerns = everything,
-) -> UndeletePlan:
-    """See :class:`PlanUndelete`.
-
-    Raises:
-        NotFound: no such delete is known of a key that the caller may write.
-    """
+) -> UndeletePlan | None:
+    """See :class:`PlanUndelete`. A delete of no key that the caller may write counts as unknown."""
     state, selection = view.state, Selection(question.key, question.recurse)
     resolve(state, state.index)
     _watch(view, selection)
@@ -146,9 +143,7 @@ def plan_undelete(
         else:
             skipped.append(SkippedKey(key=key, reason=fate))
     if not (entries or skipped):
-        what = "a key with this prefix" if question.recurse else "this key"
-        when = f" at index {question.index}" if question.index else ""
-        raise NotFound(f"The history has no delete of {what}{when}")
+        return None
     summary = Undelete(
         index=delete.index,
         restored=tuple(entry.key for entry in entries),

@@ -12,7 +12,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from lictor.registry.limits.budget import metered
+from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.history import SkipReason
 from lictor.registry.model.records import KVEntry
 
@@ -112,19 +112,31 @@ def _existed(version: Version) -> bool:
     return version.old is not None or version.purged
 
 
-def is_last(state: State, version: Version) -> bool:
-    """Whether the key has not changed since ``version``."""
-    later = state.history.after(KV, version.key, version.index)
-    return later is None or later.index > state.index
+def is_last(state: State, removal: Version) -> bool:
+    """Whether the key has not existed since ``removal``.
+
+    A transaction that sets a key and deletes it leaves a version, although the key never existed.
+    """
+    later: Version | None = removal
+    while later is not None and later.index <= state.index:
+        if later is not removal and _existed(later):
+            return False
+        spend(1)
+        later = state.history.after(KV, removal.key, later.index)
+    return removal.key not in state.kv.rows
 
 
-def tombstones(state: State, selection: Selection) -> Iterator[tuple[str, int]]:
-    """The selected keys that have a tombstone, each with the index of its deletion."""
+def _unrecorded(state: State, selection: Selection) -> Iterator[tuple[str, int]]:
+    """The selected keys whose deletion has a tombstone but no version, each with its index."""
     table = state.kv
     keys: Iterable[str] = (selection.key,)
     if selection.recurse:  # reaping adds tombstones that end in NUL, of keys that never existed
         keys = (key for key in metered(table.deleted_keys(selection.key)) if key[-1:] != "\0")
-    return ((key, index) for key in keys if (index := table.tombstone_of(key)) is not None)
+    for key in keys:
+        if (index := table.tombstone_of(key)) is not None:
+            version = state.history.after(KV, key, index - 1)
+            if version is None or version.index != index:
+                yield key, index
 
 
 def latest(state: State, selection: Selection, sees: Callable[[str], bool]) -> int:
@@ -132,7 +144,7 @@ def latest(state: State, selection: Selection, sees: Callable[[str], bool]) -> i
 
     It counts even if it was undone, so that a repeated undo does not reach an earlier delete.
     """
-    named = (each for each in tombstones(state, selection) if sees(each[0]))
+    named = (each for each in _unrecorded(state, selection) if sees(each[0]))
     key, index = max(named, key=itemgetter(1), default=("", 0))
     deletes: Iterable[Delete] = newest_first(state)
     if not selection.recurse:
@@ -151,13 +163,10 @@ def fates(state: State, delete: Delete, selection: Selection) -> dict[str, KVEnt
     """For each selected key that ``delete`` removed: the entry to restore, or why there is none."""
     found = {each.key: _fate(state, each) for each in removals(state, delete, selection)}
     indexes = set(map(INDEX, delete.commits))
-    for key, index in tombstones(state, selection):
+    for key, index in _unrecorded(state, selection):
         if not delete.may_include(key, index):
             continue
-        version = state.history.after(KV, key, index - 1)
-        is_recorded = version is not None and version.index == index
-        is_of_another = index not in indexes and index != delete.index and _has_entry(state, index)
-        if not (is_recorded or is_of_another):
+        if index in indexes or not _has_entry(state, index):  # else it is between the steps
             found[key] = "excluded" if key.startswith(state.retention.exclude) else "dropped"
     return found
 

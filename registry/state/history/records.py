@@ -47,6 +47,7 @@ class DeleteStep(Commit, frozen=True, array_like=True, gc=False):
     after: int
     """An index before the first step."""
     prefix: str
+    is_final: bool
 
 
 class Gap(msgspec.Struct, frozen=True, array_like=True):

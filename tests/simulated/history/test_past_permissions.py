@@ -64,7 +64,10 @@ async def past_answers(cluster, name, token, before, between):
         "lictor/history/kv/secret/replaced",
         "lictor/history/deleted/secret/",
         "lictor/history/deleted/",
+        "lictor/history/deletes/",
         "lictor/history/folder/secret/",
+        "lictor/undelete/kv/secret/?recurse",
+        "lictor/undelete/kv/secret/deleted",
         f"lictor/rollback/kv/secret/replaced?to={between}",
         f"lictor/rollback/kv/secret/?recurse&to={between}",
     ]

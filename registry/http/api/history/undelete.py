@@ -7,31 +7,35 @@ overwrites nothing, and can be repeated after any failure.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, cast
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from lictor.error_classifier import code_of_transaction
-from lictor.error_codes import ErrorCode
-from lictor.registry.errors import PermissionDenied, Refused, RegistryError
+from lictor.error_codes import DENIALS, ErrorCode
+from lictor.registry.errors import NotFound, PermissionDenied, Refused, RegistryError
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, BLOCKING, VALIDATES_OPTIONS
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.budget import metered
+from lictor.registry.limits.input_limits import TXN_BODY, TXN_OPERATIONS
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
-from lictor.registry.model.history import SkippedKey, Undelete
+from lictor.registry.model.history import SkippedKey, Undelete, UndeletePlan
 from lictor.registry.model.questions.history import ListKeyDeletes, PlanUndelete, ReadKeyCoverage
 from lictor.registry.model.records import KVEntry
-from lictor.registry.model.responses import Settled
+from lictor.registry.model.responses import OperationFailed, Settled
 from lictor.registry.queries.answer import Answer
+from lictor.runtime.decoding import compiled
 
 from .revisions import keys_of, limit_of, page_of
 
-BATCH_KEYS: Final = 1_024
-BATCH_BYTES: Final = 512 << 10
+BATCH_KEYS: Final = TXN_OPERATIONS.maximum
+BATCH_BYTES: Final = TXN_BODY.maximum
 """The most that one transaction restores, unless a single key is larger."""
 
 route = RouteTable(
@@ -76,7 +80,8 @@ def read_coverage(request: Request) -> ReadKeyCoverage:
 )
 def plan_undelete(request: Request) -> Ask[Undelete]:
     """List what undoing a delete of a key, or with ``?recurse`` below a prefix, would restore."""
-    return Ask(_question(request), lambda answer: Reply.of(answer.value.summary), once=True)
+    question = _question(request)
+    return Ask(question, lambda answer: Reply.of(_plan(question, answer).summary), once=True)
 
 
 @route("PUT", "/v1/lictor/undelete/kv/{key}", acl="key:write", query=("deleted-at", "recurse"))
@@ -84,7 +89,8 @@ async def undelete(request: Request) -> Reply[Undelete]:
     """Bring back the keys that one delete removed, and change no other key."""
     question = _question(request)
     check_datacenter(request.query, request.config.datacenter)
-    planned, batches = await request.offload(_prepared, await request.server.read(question))
+    answer = await request.server.read(question)
+    planned, batches = await request.offload(_prepared, question, answer)
     restored: list[str] = []
     written: list[str] = []
     for batch in batches:
@@ -107,13 +113,24 @@ async def undelete(request: Request) -> Reply[Undelete]:
 def _question(request: Request) -> PlanUndelete:
     if "deleted-at" not in request.query:
         return PlanUndelete(*keys_of(request))
-    if not 0 < (index := request.number("deleted-at")) < 2**63:
+    index, _ = moment(request.query.get("deleted-at"), "deleted-at")
+    if not index:
         raise bad_request("?deleted-at must be the index of a delete")
     return PlanUndelete(*keys_of(request), index)
 
 
-def _prepared(answer: Answer) -> tuple[Undelete, list[list[KeyOperation]]]:
-    return answer.value.summary, list(_batches(answer.value.entries))
+def _plan(question: PlanUndelete, answer: Answer) -> UndeletePlan:
+    plan: UndeletePlan | None = answer.value
+    if plan is None:
+        what = "a key with this prefix" if question.recurse else "this key"
+        when = f" at index {question.index}" if question.index else ""
+        raise NotFound(f"The history has no delete of {what}{when}")
+    return plan
+
+
+def _prepared(question: PlanUndelete, answer: Answer) -> tuple[Undelete, list[list[KeyOperation]]]:
+    plan = _plan(question, answer)
+    return plan.summary, list(_batches(plan.entries))
 
 
 def _batches(entries: Iterable[KVEntry]) -> Iterator[list[KeyOperation]]:
@@ -138,13 +155,22 @@ async def _create(request: Request, batch: list[KeyOperation]) -> set[str]:
     """
     taken: set[str] = set()
     while rest := tuple(step for step in batch if step.key not in taken):
-        settled = cast("Settled", await request.write(ApplyOperations(rest)))
-        if not settled.errors:
+        if not (failures := _failures(await request.write(ApplyOperations(rest)))):
             break
-        for failure in settled.errors:
+        for failure in failures:
             code = code_of_transaction([failure.what])
             if code is not ErrorCode.STALE_INDEX:
-                kind = PermissionDenied if code is ErrorCode.PERMISSION_DENIED else Refused
+                kind = PermissionDenied if code in DENIALS else Refused
                 raise kind(failure.what, code=code)
             taken.add(rest[failure.op_index].key)
     return taken
+
+
+def _failures(result: object) -> tuple[OperationFailed, ...]:
+    """The errors of a transaction. Another server returns its result packed, or as a plain map."""
+    if isinstance(result, msgspec.Raw):
+        result = msgspec.msgpack.decode(result, type=compiled(Settled))
+    settled: Settled = (
+        result if isinstance(result, Settled) else msgspec.convert(result, compiled(Settled))
+    )
+    return settled.errors or ()
