@@ -11,19 +11,21 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response
-from lictor.client.errors import Refused
+from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data, echo_styled
 
+from .deletes import key_deleted, key_undelete
+from .key_requests import echo_gap, key_argument, read_pages, recurse_flag, recursing
 from .shared import (
     CHANGED,
     DISKS_CLEARED,
     HISTORY,
+    Revision,
     before_last,
     from_flag,
     limit_flag,
@@ -35,7 +37,6 @@ from .shared import (
 )
 
 ROLLBACK: Final = "/v1/lictor/rollback/kv"
-MAX_PAGE: Final = 1000
 
 
 class KeyChange(msgspec.Struct, frozen=True, rename="pascal"):
@@ -48,12 +49,10 @@ class KeyChange(msgspec.Struct, frozen=True, rename="pascal"):
     locked: bool = False
 
 
-class KeyEvents(msgspec.Struct, frozen=True, rename="pascal"):
-    """A page of the changes below a prefix."""
+class KeyCoverage(msgspec.Struct, frozen=True, rename="pascal"):
+    """What the history keeps of a key."""
 
-    changes: list[dict[str, int | str]]
-    next: str
-    complete_after: int
+    is_excluded: bool
 
 
 class RollbackPlan(msgspec.Struct, frozen=True, rename="pascal"):
@@ -61,9 +60,6 @@ class RollbackPlan(msgspec.Struct, frozen=True, rename="pascal"):
 
     to: int
     changes: tuple[KeyChange, ...]
-
-
-_recurse_flag: Final = flag("-recurse", BOOL, "KEY is a prefix.")
 
 
 @command(
@@ -75,8 +71,16 @@ def key_history(agent: HTTPClient, args: tuple[str, ...], limit: int, format: st
 
     $ lictor kv history app/config
     """
-    as_json = wants_json(format)
-    print_revisions(read_revisions(agent, f"kv/{_key(args)}", limit), as_json=as_json)
+    as_json, key = wants_json(format), key_argument(args)
+    response = read_revisions(agent, f"kv/{key}", limit)
+    with error_prefix("Error reading the history"):
+        found = response.decode(list[Revision])
+    if not any(each.time for each in found) and _is_excluded(agent, key):
+        excluded = f"{key} is in history.exclude, so the servers keep none of its past"
+        if not (found or as_json):
+            raise Failure(f"Error! {excluded}")
+        echo(f"{excluded}.", err=True)
+    print_revisions(response, as_json=as_json)
 
 
 @command(
@@ -92,19 +96,15 @@ def key_timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: s
 
     $ lictor kv timeline app/
     """
-    _print_events(agent, "folder", args, limit, as_json=wants_json(format))
-
-
-@command(
-    "deleted", usage="[options] [PREFIX]", max_args=1, http=Http.SERVER, summary="List deleted keys"
-)
-@limit_flag
-def key_deleted(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
-    """Lists the deleted keys below a prefix. "kv rollback -to=PreviousIndex" restores one.
-
-    $ lictor kv deleted app/
-    """
-    _print_events(agent, "deleted", args, limit, as_json=wants_json(format))
+    as_json = wants_json(format)
+    changes = read_pages(agent, "folder", args, limit)
+    if as_json:
+        echo_data(to_json({"Changes": changes.rows, "CompleteAfter": changes.complete_after}))
+        return
+    names = ("Index", "Time", "Accessor", "Action", "Key", "PreviousIndex")
+    rows = ([str(each.get(name) or "-") for name in names] for each in changes.rows)
+    echo_block(columns([names, *rows]))
+    echo_gap(changes)
 
 
 @command(
@@ -115,7 +115,7 @@ def key_deleted(agent: HTTPClient, args: tuple[str, ...], limit: int, format: st
     summary="Compare a key with its past",
 )
 @from_flag
-@_recurse_flag
+@recurse_flag
 @format_flag
 def key_diff(
     agent: HTTPClient, args: tuple[str, ...], recurse: bool, format: str, from_: str
@@ -125,7 +125,7 @@ def key_diff(
     $ lictor kv diff app/config
     $ lictor kv diff -recurse -from=2026-03-01T09:00:00Z app/
     """
-    as_json, key, since = wants_json(format), _key(args, recurse=recurse), from_
+    as_json, key, since = wants_json(format), key_argument(args, recurse=recurse), from_
     if recurse and not since:
         raise Failure("Error! -recurse needs -from")
     response, plan = _plan(agent, key, since or before_last(agent, f"kv/{key}"), recurse=recurse)
@@ -143,7 +143,7 @@ def key_diff(
     summary="Restore a key's past value",
 )
 @rollback_flags
-@_recurse_flag
+@recurse_flag
 def key_rollback(
     agent: HTTPClient,
     args: tuple[str, ...],
@@ -154,21 +154,22 @@ def key_rollback(
 ) -> None:
     """Gives a key, or all keys below a prefix, the values that they had at -to.
 
-    Keys that did not exist then are deleted. Keys that belong to the holder of a
-    lock, now or then, are listed and left alone. It is one atomic write, which is
-    refused if a key changes between the printed difference and the write.
+    It deletes newer keys and overwrites newer values, and lists those first. To undo
+    only a delete, use "lictor kv undelete". Locked keys are listed and left alone.
+    It is one atomic write, which is refused if a key changes between the printed
+    difference and the write.
 
     $ lictor kv rollback -to=1042 -recurse -dry-run app/
     """
-    key = _key(args, recurse=recurse)
+    key = key_argument(args, recurse=recurse)
     response, plan = _plan(agent, key, required(to, "-to"), recurse=recurse)
-    if not recurse and any(change.locked for change in plan.changes):
-        raise Failure(f"Error! {key} belongs to the holder of a lock, and is not rolled back")
+    if not recurse and (locked := [change for change in plan.changes if change.locked]):
+        raise Failure(f"Error! {key} {_holder(locked[0])}, and is not rolled back")
     if not recurse and any(change.purged for change in plan.changes):
         raise Failure(f"Error! The value of {key} at index {plan.to} was purged")
-    for change in plan.changes:
+    for change in sorted(plan.changes, key=_rank):
         if change.locked:
-            echo_styled(f"skip {change.key}: it belongs to the holder of a lock", bold=True)
+            echo_styled(f"skip {change.key}: it {_holder(change)}", bold=True)
         else:
             _print_change(change, change.current, change.restored)
     count = sum(not (change.purged or change.locked) for change in plan.changes)
@@ -177,7 +178,7 @@ def key_rollback(
         return
     query = {"to": str(plan.to), "cas": str(modify_index or response.index)}
     with error_prefix("Error rolling back"):
-        if not agent.put(f"{ROLLBACK}/{key}", query | _recursing(recurse=recurse)).decode(bool):
+        if not agent.put(f"{ROLLBACK}/{key}", query | recursing(recurse=recurse)).decode(bool):
             raise Failure(CHANGED)
     echo(f"Success! Keys rolled back to index {plan.to}: {count}")
 
@@ -189,7 +190,7 @@ def key_rollback(
     http=Http.SERVER,
     summary="Erase a key's past values",
 )
-@_recurse_flag
+@recurse_flag
 def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
     """Erases every past value of a key, and within a minute from the servers' disks.
 
@@ -198,9 +199,9 @@ def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
 
     $ lictor kv delete app/password && lictor kv purge app/password
     """
-    key = _key(args, recurse=recurse)
+    key = key_argument(args, recurse=recurse)
     with error_prefix("Error purging"):
-        count = agent.delete(f"{HISTORY}/kv/{key}", _recursing(recurse=recurse)).decode(int)
+        count = agent.delete(f"{HISTORY}/kv/{key}", recursing(recurse=recurse)).decode(int)
     if not count:
         raise Failure(
             f"Error! The history has no past value of {key}; a current value is not purged. "
@@ -209,49 +210,49 @@ def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
     echo(f"Success! Past values purged: {count}")
 
 
-KV_COMMANDS: Final = (key_history, key_timeline, key_deleted, key_diff, key_rollback, key_purge)
-
-
-def _key(args: tuple[str, ...], *, recurse: bool = False) -> str:
-    if not args:
-        raise Failure("Error: KEY is required")
-    key = args[0].removeprefix("/")
-    return key if recurse else required(key, "KEY")
-
-
-def _recursing(*, recurse: bool) -> dict[str, str]:
-    return {"recurse": ""} if recurse else {}
-
-
-def _print_events(
-    agent: HTTPClient, route: str, args: tuple[str, ...], limit: int, *, as_json: bool
-) -> None:
-    path = f"{HISTORY}/{route}/{_key(args or ('',), recurse=True)}"
-    changes: list[dict[str, int | str]] = []
-    cursor = None
-    while True:
-        query = {"limit": str(min(limit - len(changes), MAX_PAGE)), "page": cursor}
-        with error_prefix("Error reading the history"):
-            page = agent.get(path, query).decode(KeyEvents)
-        changes += page.changes
-        if not (cursor := page.next) or len(changes) >= limit:
-            break
-    if as_json:
-        echo_data(to_json({"Changes": changes, "CompleteAfter": page.complete_after}))
-        return
-    names = ("Index", "Time", "Accessor", "Action", "Key", "PreviousIndex")
-    echo_block(columns([names, *([str(each[name] or "-") for name in names] for each in changes)]))
-    if not cursor or int(changes[-1]["Index"]) <= page.complete_after:
-        echo(f"Changes up to index {page.complete_after} may be missing.")
+KV_COMMANDS: Final = (
+    key_history,
+    key_timeline,
+    key_deleted,
+    key_undelete,
+    key_diff,
+    key_rollback,
+    key_purge,
+)
 
 
 def _plan(agent: HTTPClient, key: str, to: str, *, recurse: bool) -> tuple[Response, RollbackPlan]:
     with error_prefix("Error reading the history"):
-        response = agent.get(f"{ROLLBACK}/{key}", {"to": to} | _recursing(recurse=recurse))
+        response = agent.get(f"{ROLLBACK}/{key}", {"to": to} | recursing(recurse=recurse))
         plan = response.decode(RollbackPlan)
         if not (recurse or plan.changes) and _is_folder(agent, key):
             echo(f"There are keys below {key}, which only -recurse includes.", err=True)
         return response, plan
+
+
+def _rank(change: KeyChange) -> int:
+    """The order of a rollback's list: deleted, overwritten, skipped, and then created keys."""
+    if change.locked or change.purged:
+        return 2
+    return 3 if change.current is None else 0 if change.restored is None else 1
+
+
+def _holder(change: KeyChange) -> str:
+    """Why a rollback skips a key. Only before format 14 does a former lock count."""
+    if change.current is not None and change.current.session:
+        return "is locked by a session"
+    if change.restored is not None and change.restored.session:
+        return "was locked at that index"
+    return "belongs to a semaphore"
+
+
+def _is_excluded(agent: HTTPClient, key: str) -> bool:
+    """Whether the key has no history by setting. The revisions are printed even if this fails."""
+    try:
+        return agent.get(f"{HISTORY}/coverage/{key}").decode(KeyCoverage).is_excluded
+    except AgentError as error:
+        echo(f"Warning: cannot check whether {key} is in history.exclude: {error}", err=True)
+        return False
 
 
 def _is_folder(agent: HTTPClient, key: str) -> bool:

@@ -93,7 +93,7 @@ def print_revisions(response: Response, *, as_json: bool) -> None:
         echo_data(to_json(response.value()))
         return
     if not found:
-        raise Failure("Error! It does not exist, and the history has no change of it")
+        raise Failure("Error! It does not exist now, and the history has no change of it")
     rows: list[Sequence[str]] = [
         ("Index", "Time", "Accessor", "Action", "Value" * any(r.kv or r.purged for r in found))
     ]
