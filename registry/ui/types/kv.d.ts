@@ -53,6 +53,38 @@ interface KeyEvents {
   CompleteAfter: number;
 }
 
+interface KeyDelete {
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Count: number;
+  Purged: number;
+  Prefix: string;
+  Keys: string[];
+}
+
+interface KeyDeletes {
+  Deletes: KeyDelete[];
+  Next: string;
+  CompleteAfter: number;
+}
+
+interface Undelete {
+  Index: number;
+  Restored: string[];
+  Skipped: { Key: string; Reason: string }[];
+  Denied: number;
+  Incomplete: boolean;
+}
+
+interface KeyCoverage {
+  Count: number;
+  IsExcluded: boolean;
+  ExcludedCount: number;
+  ExcludedKeys: string[];
+  MayOverflow: boolean;
+}
+
 interface StatusChange {
   Time: string;
   Node: string;

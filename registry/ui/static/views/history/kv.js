@@ -12,6 +12,8 @@ import { navigate } from "../../core/location.js";
 import { lictor, orCurl } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { addressOf, keyAddress } from "../kv/store.js";
+import { exclusionNote } from "./coverage.js";
+import { keyList } from "./key-list.js";
 import { limit, revisions } from "./revisions.js";
 
 const MAX_SHOWN = 20;
@@ -26,36 +28,40 @@ function asText(entry) {
 /** @typedef {RollbackPlan["Changes"][number]} Change */
 
 /** @param {Change} change */
-const effectOf = ({ Current, Restored }) => (Current ? (Restored ? "restored" : "deleted") : "created again");
-
-/** @param {Change} change */
-const whyKept = ({ Key, Locked }) =>
-  `${Key} stays as it is, because ${Locked ? "it belongs to the holder of a lock, now or then" : "its past value was purged"}.`;
+const effectOf = ({ Current, Restored }) => (Current ? (Restored ? "overwritten" : "deleted") : "created again");
 
 /**
- * Every key of a rollback: some with their diff, and the rest by name.
+ * Only before format 14 does a former lock count.
+ * @param {Change} change
+ */
+function whyKept({ Key, Current, Restored, Locked }) {
+  const lock = Current?.Session ? "it is locked by a session" : Restored?.Session && "it was locked at that index";
+  const reason = Locked ? lock || "it belongs to a semaphore" : "its past value was purged";
+  return `${Key} stays as it is, because ${reason}.`;
+}
+
+/**
+ * Every key of a rollback by name, those that it deletes or overwrites first; then some diffs.
  * @param {Change[]} changes
  * @param {Change[]} kept
  */
 function overview(changes, kept) {
-  const effects = [...Map.groupBy(changes, effectOf)].map(([effect, all]) => `${count(all.length, "key")} ${effect}`);
-  const caption = (/** @type {Change} */ change) => `${change.Key} is ${effectOf(change)}`;
-  const rest = [...kept.slice(MAX_SHOWN).map(whyKept), ...changes.slice(MAX_SHOWN).map(caption)];
+  const { deleted = [], overwritten = [], "created again": created = [] } = Object.groupBy(changes, effectOf);
+  const names = (/** @type {Change[]} */ some, /** @type {string} */ verb) =>
+    keyList(
+      `It ${verb} ${count(some.length, "key")}:`,
+      some.map((change) => change.Key),
+    );
+  const shown = [...deleted, ...overwritten, ...created].slice(0, MAX_SHOWN);
   return [
-    changes.length > 1 && h("p", {}, `${effects.join(", ")}.`),
-    kept.length > 0 &&
-      notice(
-        "info",
-        kept.slice(0, MAX_SHOWN).map((change) => h("p", {}, whyKept(change))),
-      ),
-    changes.slice(0, MAX_SHOWN).map((change) => diff(asText(change.Current), asText(change.Restored), caption(change))),
-    rest.length > 0 &&
-      h(
-        "details",
-        {},
-        h("summary", {}, count(rest.length, "more key")),
-        h("pre", { class: "output", tabindex: 0 }, rest.join("\n")),
-      ),
+    deleted.length + overwritten.length > 0 &&
+      notice("warn", names(deleted, "deletes"), names(overwritten, "overwrites")),
+    names(created, "brings back"),
+    kept.length > 0 && notice("info", keyList(`It leaves ${count(kept.length, "key")}:`, kept.map(whyKept))),
+    changes.length > shown.length && h("p", { class: "muted" }, `The values of the first ${shown.length}:`),
+    shown.map((change) =>
+      diff(asText(change.Current), asText(change.Restored), `${change.Key} is ${effectOf(change)}`),
+    ),
   ];
 }
 
@@ -83,7 +89,12 @@ export async function rollBack(signal, name, moment, recurse) {
     action: "Roll back",
     async submit() {
       if (!(await request("PUT", path, { query }))) {
-        throw new Error("Not rolled back: a key has changed since this was shown. Close this and look again.");
+        // An earlier attempt may have been applied although it failed.
+        /** @type {RollbackPlan} */
+        const rest = await request("GET", path, { query: { to: To, recurse } });
+        if (rest.Changes?.some((each) => !each.Purged && !each.Locked)) {
+          throw new Error("Not rolled back: a key has changed since this was shown. Close this and look again.");
+        }
       }
       toast(`Rolled back ${name}`);
       navigate(recurse ? addressOf(name) : keyAddress(name));
@@ -93,12 +104,13 @@ export async function rollBack(signal, name, moment, recurse) {
 
 /** @type {View} */
 export function keyHistory(signal, key) {
-  return revisions(signal, {
+  const list = revisions(signal, {
     source: sources.revisions(`kv/${key}`, limit() + 1, "key:write"),
     permission: ["key", key],
     text: (revision) => asText(revision.KV),
     rollBack: (index) => rollBack(signal, key, index, false),
   });
+  return [exclusionNote(key, false), list];
 }
 
 /** @type {View} */
@@ -107,7 +119,9 @@ export function folderRollback(signal, prefix) {
   const hint = [
     "An index from the folder's ",
     link("timeline", addressOf(prefix, { timeline: true })),
-    ", or a time such as 2026-03-01T09:00:00Z. Keys that did not exist then are deleted.",
+    ", or a time such as 2026-03-01T09:00:00Z. Newer keys are deleted, and newer values overwritten. To undo only a delete, see the ",
+    link("deleted keys", addressOf(prefix, { deleted: true })),
+    ".",
   ];
   return form({
     fields: field("Roll back to", moment, hint),

@@ -6,6 +6,7 @@ import { h } from "../../core/dom.js";
 import { lictor, orCurl } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 
+const STAYS = "It stays in the history, and so in new snapshots. It can be read there, and restored.";
 const SNAPSHOTS = "Snapshots that were saved earlier keep it, so also replace a secret that has leaked.";
 
 /** @typedef {{command: string, run: () => Promise<unknown>}} Purge */
@@ -31,25 +32,25 @@ export const purgeEntry = (kind, name) =>
  * @param {object} change
  * @param {Child} change.detail
  * @param {string} change.command
+ * @param {string} [change.action] The text of its button.
+ * @param {Child} [change.undo] What the history keeps, if that is not everything.
  * @param {() => Promise<void>} change.remove
  * @param {Purge} change.purge
  * @param {() => void} change.done
  */
-export async function confirmDelete(signal, title, { detail, command, remove, purge, done }) {
+export async function confirmDelete(signal, title, { detail, command, action = "Delete", undo, remove, purge, done }) {
   const { Enabled } = await read(sources.historyStatus);
   const erase = checkbox(false);
-  const stays =
-    "It stays in the history, unless that excludes it, and so in new snapshots. A token that may read it can read its past, and it can be rolled back.";
   let removed = false;
   confirm(signal, title, {
     detail: [
       detail,
-      h("p", {}, Enabled ? stays : "The history is off, so this cannot be undone."),
+      Enabled ? undo || h("p", {}, STAYS) : h("p", {}, "The history is off, so this cannot be undone."),
       option("Also purge it from this datacenter's history and disks. That cannot be undone.", erase),
       h("p", { class: "hint" }, SNAPSHOTS),
     ],
     command: () => (erase.checked ? `${command} && ${purge.command}` : command),
-    action: "Delete",
+    action,
     async submit() {
       if (!removed) await remove();
       removed = true;

@@ -56,7 +56,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
 
   /** @type {(all: Revision[], writable: boolean) => Child} */
   function list(all, writable) {
-    if (!all.length) return empty("No history", "It has not existed for as long as the servers keep history.");
+    if (!all.length) return empty("No history", "It does not exist now, and the history has no change of it.");
     const item = (/** @type {Revision} */ revision, /** @type {number} */ position) => {
       const { Action, Index, Time, Accessor, Purged } = revision;
       const previous = all[position + 1];
