@@ -28,6 +28,8 @@ interface Permission {
 
 interface Intention {
   ID: string;
+  SourceNS: string;
+  DestinationNS: string;
   SourceName: string;
   DestinationName: string;
   Description: string;
@@ -75,6 +77,11 @@ interface Plan {
   }[];
   Declared?: { Effect: string; Source: string; Destination: string; Gateway?: boolean; BlocksStart?: boolean }[];
   Unseen?: string[];
+}
+
+interface DryRun {
+  Remarks: Remark[];
+  Traffic: Plan | null;
 }
 
 interface ChainNode {

@@ -302,7 +302,7 @@ def test_a_conflict_shows_a_diff_and_keeps_flags_and_line_ends(tab, demo):
     expect(tab.main.locator("ins")).to_have_text("+ ours")
     assert value_of(demo, "shared") == b"a\r\ntheirs\r\n"
     tab.audit("kv-conflict")
-    tab.click("Save")
+    tab.click("Replace the stored version")
     tab.shows(str(flags), "Modify index")
     assert value_of(demo, "shared") == b"a\r\nours\r\n"
     assert demo.get("kv/shared")[0]["Flags"] == flags
@@ -385,21 +385,6 @@ def test_intentions_are_rolled_back_as_a_config_entry(tab, demo):
     assert demo.get(path)["Action"] == "allow"
 
 
-@pytest.mark.release
-def test_the_warnings_of_a_write_stay_until_they_are_dismissed(tab):
-    tab.open("config/create")
-    entry = '{"Kind": "service-defaults", "Name": "warned", "ExternalSNI": "a.example"}'
-    tab.field("Entry as JSON").fill(entry)
-    tab.click("Save")
-    tab.at("warned")
-    warnings = tab.page.locator(".write-warnings")
-    expect(warnings).to_contain_text("ExternalSNI")
-    warnings.get_by_role("button").click()
-    expect(warnings).to_have_count(0)
-    tab.click("Delete")
-    tab.confirm("Delete")
-
-
 @pytest.mark.parametrize(
     ("page", "read"),
     [("config/service-router/shop", "config/service-router"), ("kv/greeting/edit", "kv/greeting")],
@@ -432,7 +417,7 @@ def test_a_config_entry_is_created_edited_and_deleted(tab, demo):
     text.fill(text.input_value().replace("soon", "9s"))
     tab.click("Save")
     expect(tab.main.locator("del")).to_contain_text("7s")
-    tab.click("Save")
+    tab.click("Replace the stored version")
     tab.shows("modify index")
     assert demo.get(path)["ConnectTimeout"] == "9s"
     tab.click("Delete")
@@ -456,7 +441,7 @@ def test_http_permissions_are_edited_and_explained(tab, demo):
     tab.field("Header match").select_option("Present")
     tab.click("Move up")
     tab.click("Review")
-    tab.confirm("Save")
+    tab.confirm("Save anyway")  # billing is a TCP service
     tab.shows("PUT|POST /admin*, x-debug")
     header = [{"Name": "x-debug", "Present": True}]
     assert demo.get("connect/intentions/exact?source=web&destination=billing")["Permissions"] == [
@@ -484,7 +469,7 @@ def test_http_permissions_are_edited_and_explained(tab, demo):
     tab.field("Deny").check()
     tab.click("Review")
     expect(tab.main.locator("del")).to_contain_text("allow")
-    tab.click("Review")
+    tab.click("Replace the stored version")
     tab.confirm("Save")
     tab.shows("Precedence")
     assert demo.get("connect/intentions/exact?source=web&destination=billing")["Action"] == "deny"

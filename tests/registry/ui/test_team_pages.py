@@ -114,9 +114,9 @@ def test_the_editor_shows_a_diff_and_warns_of_broken_syntax(tab, api, name, stor
     tab.shows(f"not valid {name}")
     look_at(tab, f"team-editor-{name}")
     tab.click("Save")
-    expect(tab.dialog).to_contain_text("line 3")
+    expect(tab.main.get_by_role("alert")).to_contain_text("line 3")
     assert api.value(name) == stored
-    tab.confirm("Save anyway")
+    tab.click("Save anyway")
     tab.shows("Modify index")
     assert api.value(name) == broken
 
@@ -158,14 +158,10 @@ def test_deleted_keys_and_folders_are_found_and_restored(tab, api):
     tab.shows("teams/pay/old/app/sub/b", "Payments team")
     tab.lacks("vault")
     look_at(tab, "team-deleted")
-    for folder, action in (
-        ("old", "Restore folder"),
-        ("old", "Restore"),
-        ("big", "Restore folder"),
-    ):
+    for folder in ("old/app", "old", "big"):
         tab.go(f"kv/teams/pay/{folder}/?deleted")
-        tab.click(action)
-        tab.confirm("Roll back")
+        tab.click("Restore")
+        tab.confirm("Restore")
         expect(tab.dialog).to_have_count(0)
     assert [api.value(key) for key in keys] == [f"value of {key}" for key in keys]
     assert api.value("big/z") == "on the next page"
@@ -609,16 +605,18 @@ def test_every_way_to_deny_a_declared_upstream_names_it(tab, api):
     for page in ("intentions/exact?source=kiosk&destination=ratings", entry):
         tab.go(page)
         tab.click("Delete")
-        expect(tab.dialog.get_by_role("alert")).to_contain_text("kiosk → ratings")
+        expect(tab.dialog.locator("[data-level=warning]").first).to_contain_text("kiosk => ratings")
         look_at(tab, "team-declared")
         tab.confirm("Cancel")
     tab.click("Edit")
     text = tab.field("Entry as JSON")
     text.fill(text.input_value().replace("allow", "deny"))
-    for shown, action in (("kiosk → ratings", "allow"), ("modify index", "deny")):
-        tab.click("Save")
-        tab.shows(shown)
-        assert api("GET", entry)["Sources"][0]["Action"] == action
+    tab.click("Save")
+    expect(tab.dialog).to_contain_text("kiosk => ratings")
+    assert api("GET", entry)["Sources"][0]["Action"] == "allow"
+    tab.confirm("Save anyway")
+    tab.shows("modify index")
+    assert api("GET", entry)["Sources"][0]["Action"] == "deny"
 
 
 def test_many_routes_fit_on_a_page_and_the_header_follows_the_router(tab, api):

@@ -1,20 +1,23 @@
 /** Config entries: the list, one entry, and its editor. */
 
-import { conflict } from "../components/diff.js";
+import { conflict } from "../components/conflict.js";
 import { numberedField } from "../components/editor.js";
 import { askToDiscard, cancelTo, field, form, select, textarea, toast } from "../components/form.js";
 import { ifWritable, live, once } from "../components/live.js";
 import { button, code, heading, link, linkButton, tabs } from "../components/page.js";
+import { actionFor, guarded, has, remarkList, showRefusal } from "../components/remarks.js";
 import { hasPrivateKey } from "../components/secrets.js";
-import { empty } from "../components/states.js";
+import { empty, notice } from "../components/states.js";
 import { choice, matching, results, toolbar } from "../components/table.js";
 import { parseExact, read, request } from "../core/api.js";
-import { h } from "../core/dom.js";
+import { h, patch } from "../core/dom.js";
+import { sameName } from "../core/format.js";
 import { hasParam, navigate, param, to } from "../core/location.js";
 import { lictor, orCurl, piped } from "../core/shell.js";
 import * as sources from "../core/sources.js";
+import { changedCalls, consentFlag, dryRun } from "./dry-run.js";
 import { confirmDelete, purgeEntry } from "./history/purge.js";
-import { broken, planOf, report } from "./intentions/plan.js";
+import { reportTo } from "./history/revisions.js";
 
 /** @type {Record<string, object>} A starting point for each kind. */
 const TEMPLATES = {
@@ -51,6 +54,16 @@ export function asText({ CreateIndex, ModifyIndex, ...entry }) {
 }
 
 /**
+ * An entry's text with its fields sorted, since a user types them in any order.
+ * @param {ConfigEntry} entry
+ */
+function comparable(entry) {
+  const names = new Set();
+  JSON.stringify(entry, (name, value) => names.add(name) && value);
+  return JSON.stringify(parseExact(asText(entry)), [...names].sort(), 2);
+}
+
+/**
  * The names of the fields that an entry sets.
  * @param {ConfigEntry} entry
  */
@@ -61,16 +74,17 @@ function settingsOf({ Kind, Name, CreateIndex, ModifyIndex, ...rest }) {
 }
 
 /**
- * Write `entry` if it is still at `index`, which is 0 for a new one.
+ * Write `entry`, whose dry run the user has seen, if it is still at `index`, which is 0 for a new one.
  * @param {ConfigEntry} entry
  * @param {number} index
  * @returns {Promise<boolean>}
  */
-export const writeEntry = (entry, index) => request("PUT", "config", { query: { cas: index }, body: entry });
+export const writeEntry = (entry, index) =>
+  request("PUT", "config", { query: { cas: index }, body: entry, reviewed: true });
 
-/** @type {(entry: ConfigEntry, index: number) => string} */
-export const writeCommand = (entry, index) =>
-  piped(asText(entry), lictor("config write", { cas: true, "modify-index": index }, "-"));
+/** @type {(entry: ConfigEntry, index: number, flags?: Query) => string} */
+export const writeCommand = (entry, index, flags) =>
+  piped(asText(entry), lictor("config write", { cas: true, "modify-index": index, ...flags }, "-"));
 
 /**
  * Delete `entry` if it has not changed.
@@ -78,7 +92,7 @@ export const writeCommand = (entry, index) =>
  * @returns {Promise<boolean>}
  */
 export const deleteEntry = (entry) =>
-  request("DELETE", `config/${entry.Kind}/${entry.Name}`, { query: { cas: entry.ModifyIndex } });
+  request("DELETE", `config/${entry.Kind}/${entry.Name}`, { query: { cas: entry.ModifyIndex }, reviewed: true });
 
 /** @type {View} */
 export function configList(signal) {
@@ -155,14 +169,15 @@ export function configEntry(signal, Kind, Name) {
   if (hasParam("edit")) {
     const build = async () => {
       const entry = await read(source, signal);
-      return entry ? editor(textarea(asText(entry), 20), entry) : missing();
+      return entry ? editor(signal, textarea(asText(entry), 20), entry) : missing();
     };
     return [entryHeading(Kind, Name, "Entry"), once(signal, source.needs, build)];
   }
 
   /** @type {ConfigEntry | null} */
   let shown = null;
-  const remove = button("Delete", () => shown && askToDelete(signal, shown), "danger");
+  const problem = h("div", { class: "stack" });
+  const remove = button("Delete", () => shown && reportTo(problem, askToDelete(signal, shown)), "danger");
   remove.disabled = true;
   const actions = [linkButton("Edit", addressOf({ Kind, Name }, { edit: true })), remove];
   const ofService = /^service-/.test(Kind) && Name !== "*";
@@ -171,6 +186,7 @@ export function configEntry(signal, Kind, Name) {
       ofService && linkButton("Routing", to(["services", Name, "routing"])),
       ifWritable(signal, permissionFor(Kind, Name), actions),
     ]),
+    problem,
     live(signal, [source], (entry) => {
       shown = entry;
       remove.disabled = !entry;
@@ -180,7 +196,7 @@ export function configEntry(signal, Kind, Name) {
 }
 
 /** @type {View} */
-export function createConfigEntry() {
+export function createConfigEntry(signal) {
   const kind = select(KINDS, param("kind"), { onchange: change });
   const template = () => asText({ Kind: chosen, Name: param("name") || "web", ...TEMPLATES[chosen] });
   let chosen = kind.value;
@@ -198,67 +214,117 @@ export function createConfigEntry() {
 
   return [
     heading("New config entry", { parents: [["Config entries", to(["config"])]] }),
-    editor(text, null, field("Start from", kind)),
+    editor(signal, text, null, field("Start from", kind)),
   ];
 }
 
 /**
+ * @param {AbortSignal} signal
  * @param {HTMLTextAreaElement} text
  * @param {ConfigEntry | null} original
  * @param {Child} [before] Fields above the text.
  */
-function editor(text, original, before) {
-  /** The index at which the user has seen each entry, by address. */
-  const seen = new Map(original ? [[addressOf(original), original.ModifyIndex]] : []);
+function editor(signal, text, original, before) {
+  const renamed = h("div", { class: "stack" });
 
   function draft() {
     /** @type {ConfigEntry} */
-    const entry = parseExact(text.value);
+    const entry = parseEntry(text.value);
     if (typeof entry?.Kind !== "string") throw new Error("The entry needs a Kind.");
     if (entry.Kind === "mesh") entry.Name ??= "mesh";
     if (typeof entry.Name !== "string") throw new Error("The entry needs a Name.");
-    return /** @type {const} */ ([entry, seen.get(addressOf(entry)) ?? 0]);
+    return entry;
   }
 
-  let reviewed = "";
+  /**
+   * The index at which `entry` is expected, if the user has seen `stored`.
+   * @type {(entry: ConfigEntry, stored: ConfigEntry | null) => number}
+   */
+  const indexOf = (entry, stored) => (stored && isSameEntry(entry, stored) ? (stored.ModifyIndex ?? 0) : 0);
 
-  async function submit() {
-    const [entry, index] = draft();
-    const plan = entry.Kind === "service-intentions" && text.value !== reviewed && (await planOf(entry));
-    reviewed = text.value;
-    if (plan && broken(plan)) return [report(plan), h("p", {}, "Nothing was saved. To write it anyway, save again.")];
-    if (await writeEntry(entry, index)) {
+  /** @param {ConfigEntry} entry */
+  function renaming(entry) {
+    if (!original || isSameEntry(entry, original)) return null;
+    const [old, next] = [original, entry].map((each) => `${each.Kind} ${each.Name}`);
+    return notice("warn", `Saving creates a second entry, ${next}. The entry ${old} stays as it is.`);
+  }
+
+  function command() {
+    const entry = draft();
+    patch(renamed, renaming(entry));
+    return writeCommand(entry, indexOf(entry, original));
+  }
+
+  /**
+   * @param {ConfigEntry | null} seen The stored entry that the user has agreed to replace.
+   * @returns {Promise<Child | void>}
+   */
+  async function save(seen) {
+    const entry = draft();
+    const index = indexOf(entry, seen);
+    const [stored, found] = await Promise.all([
+      read(sources.configEntry(entry.Kind, entry.Name)).catch(() => undefined), // the dry run names the cause
+      dryRun(entry.Kind, entry.Name, entry),
+    ]);
+    const done = () => {
       toast(`Saved ${entry.Kind} ${entry.Name}`);
-      return navigate(addressOf(entry));
+      navigate(addressOf(entry));
+    };
+    if (stored !== undefined && (stored?.ModifyIndex ?? 0) !== index && !has(found.Remarks, "refusal")) {
+      if (stored && comparable(stored) === comparable(entry)) return done(); // as after a save whose response was lost
+      return conflict(stored && comparable(stored), comparable(entry), () => save(stored));
     }
-    const theirs = await read(sources.configEntry(entry.Kind, entry.Name));
-    seen.set(addressOf(entry), theirs?.ModifyIndex);
-    return conflict(theirs && asText(theirs), asText(entry));
+    return guarded(signal, found.Remarks, {
+      title: `Save ${entry.Kind} ${entry.Name}?`,
+      action: "Save",
+      detail: changedCalls(found),
+      command: writeCommand(entry, index, consentFlag(found)),
+      async submit() {
+        if (!(await writeEntry(entry, index)))
+          throw new Error("Not saved: the entry has just changed. Save again to see how.");
+        done();
+      },
+    });
   }
 
   return form({
-    fields: [before, numberedField("Entry as JSON", text, { secret: hasPrivateKey(text.value) })],
+    fields: [before, numberedField("Entry as JSON", text, { secret: hasPrivateKey(text.value) }), renamed],
     action: "Save",
-    command: () => writeCommand(...draft()),
-    submit,
+    command,
+    submit: () => save(original),
     cancel: cancelTo(original ? addressOf(original) : to(["config"])),
   });
+}
+
+/** @type {(one: ConfigEntry, other: ConfigEntry) => boolean} */
+const isSameEntry = (one, other) => one.Kind === other.Kind && sameName(one.Name, other.Name);
+
+/** @param {string} text */
+function parseEntry(text) {
+  try {
+    return parseExact(text);
+  } catch (error) {
+    throw new Error(`The entry is not valid JSON: ${/** @type {Error} */ (error).message}`);
+  }
 }
 
 /**
  * @param {AbortSignal} signal
  * @param {ConfigEntry} entry
  */
-function askToDelete(signal, entry) {
+async function askToDelete(signal, entry) {
   const { Kind: kind, Name: name, ModifyIndex: index } = entry;
-  const command = lictor("config delete", { kind, name, cas: true, "modify-index": index });
+  const found = await dryRun(kind, name, null);
+  if (has(found.Remarks, "refusal")) return showRefusal(signal, found.Remarks);
+  const command = lictor("config delete", { kind, name, cas: true, "modify-index": index, ...consentFlag(found) });
   const purge = purgeEntry(kind, name);
-  confirmDelete(signal, "Delete this config entry?", {
+  await confirmDelete(signal, "Delete this config entry?", {
     detail: [
+      remarkList(found.Remarks),
+      changedCalls(found),
       h("p", {}, `Proxies stop following ${kind} ${name} at once.`),
-      kind === "service-intentions" &&
-        once(signal, "intentions:read", () => planOf({ Kind: kind, Name: name }).then(report)),
     ],
+    action: actionFor("Delete", found.Remarks),
     command: orCurl(command, "DELETE", `config/${kind}/${name}`, { cas: index }),
     purge: {
       ...purge,

@@ -1,19 +1,20 @@
 /**
- * Saves or deletes an intention, after showing its plan.
+ * Saves or deletes an intention, after showing its dry run.
  *
  * The destination's `service-intentions` entry is written with check-and-set, so what is saved is
- * exactly what was planned.
+ * exactly what was reviewed.
  */
 
-import { confirm, toast } from "../../components/form.js";
+import { toast } from "../../components/form.js";
+import { confirmReviewed } from "../../components/remarks.js";
 import { read } from "../../core/api.js";
 import { sameName } from "../../core/format.js";
 import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { deleteEntry, writeCommand, writeEntry } from "../config.js";
+import { changedCalls, dryRun } from "../dry-run.js";
 import { addressOf } from "./list.js";
-import { broken, planOf, report } from "./plan.js";
 
 const KIND = "service-intentions";
 
@@ -63,7 +64,7 @@ export function saveCommand(entry, source) {
 }
 
 /**
- * Show the plan, and make the change if the user confirms it.
+ * Show the dry run, and make the change if the user confirms it.
  * @param {AbortSignal} signal
  * @param {ConfigEntry} entry
  * @param {string} name Of the source.
@@ -71,18 +72,19 @@ export function saveCommand(entry, source) {
  */
 export async function review(signal, entry, name, source) {
   const draft = drafted(entry, name, source);
-  const plan = await planOf(draft);
+  const found = await dryRun(KIND, entry.Name, draft.Sources.length ? draft : null);
   const verb = source ? "Save" : "Delete";
-  confirm(signal, `${verb} ${name} → ${entry.Name}?`, {
-    detail: report(plan),
+  confirmReviewed(signal, found.Remarks, {
+    title: `${verb} ${name} → ${entry.Name}?`,
+    detail: changedCalls(found),
     command: source ? saveCommand(entry, source) : lictor("intention delete", {}, name, entry.Name),
-    action: broken(plan) ? `${verb} anyway` : verb,
-    danger: !source || broken(plan) > 0,
+    action: verb,
+    danger: !source,
     async submit() {
       const done = await (draft.Sources.length ? writeEntry(draft, entry.ModifyIndex ?? 0) : deleteEntry(entry));
       if (!done)
         throw new Error(
-          "Nothing was changed: the intentions of this destination have changed since the plan. Cancel, and review again.",
+          "Nothing was changed: the intentions of this destination have changed since this was shown. Cancel, and review again.",
         );
       toast(`${verb}d ${name} → ${entry.Name}`);
       navigate(source ? addressOf(name, entry.Name) : to(["intentions"]), { replace: true });

@@ -1,6 +1,6 @@
 /** The form of an intention. */
 
-import { conflict } from "../../components/diff.js";
+import { conflict } from "../../components/conflict.js";
 import { cancelTo, field, form, input, option, row, uniqueID } from "../../components/form.js";
 import { read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
@@ -8,7 +8,7 @@ import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { readEntry, review, saveCommand, sourceOf } from "./change.js";
 import { addressOf } from "./list.js";
-import { kept, permissionsEditor, UNMATCHED_RULE } from "./permissions.js";
+import { kept, permissionsEditor } from "./permissions.js";
 
 /**
  * The fields for a source and a destination, which suggest the names of services.
@@ -62,19 +62,22 @@ export function editor(signal, from, until, stored) {
     "fieldset",
     {},
     h("legend", {}, "HTTP permissions"),
-    h("p", { class: "hint" }, `The first match decides. ${UNMATCHED_RULE}`),
+    h("p", { class: "hint" }, "The first match decides."),
     permissions.fields,
   );
-  /** The destination's entry, and the intention in it, as the user has last seen them. */
-  let [entry, seen] = [stored, original];
+  /** The destination's entry, as it was last read. */
+  let entry = stored;
 
   function showRules() {
     rules.hidden = rules.disabled = !http.checked;
   }
 
-  /** @returns {IntentionSource} */
-  const draft = () => ({
-    ...seen,
+  /**
+   * @param {IntentionSource} [replaced]
+   * @returns {IntentionSource}
+   */
+  const draft = (replaced = original) => ({
+    ...replaced,
     Name: source.value,
     Description: description.value || undefined,
     Action: http.checked ? undefined : (allow.checked ? allow : deny).value,
@@ -88,13 +91,17 @@ export function editor(signal, from, until, stored) {
     return saveCommand({ Kind: "service-intentions", Name: destination.value }, draft());
   }
 
-  async function submit() {
+  /**
+   * @param {IntentionSource | undefined} seen The stored intention that the user has agreed to replace.
+   * @returns {Promise<Child | void>}
+   */
+  async function submit(seen) {
     if (!original) for (const end of [source, destination]) end.value = end.value.trim();
     entry = await readEntry(destination.value);
-    const [before, now] = [seen, sourceOf(entry, source.value)];
-    seen = now;
-    if (asText(now) !== asText(before) && (now || original)) return conflict(asText(now), asText(draft()) ?? "");
-    return review(signal, entry, source.value, draft());
+    const now = sourceOf(entry, source.value);
+    const isExpected = [seen, draft()].some((each) => asText(each) === asText(now));
+    if (!isExpected && (now || original)) return conflict(asText(now), asText(draft()) ?? "", () => submit(now));
+    return review(signal, entry, source.value, draft(now));
   }
 
   showRules();
@@ -119,7 +126,7 @@ export function editor(signal, from, until, stored) {
     ],
     action: "Review",
     command,
-    submit,
+    submit: () => submit(original),
     cancel: cancelTo(original ? addressOf(from, until) : to(["intentions"])),
   });
 }

@@ -4,12 +4,8 @@ import { inline, remaining } from "../../components/fields.js";
 import { checkbox, field, input, items, option, row, select } from "../../components/form.js";
 import { button } from "../../components/page.js";
 import { h } from "../../core/dom.js";
-import { settings } from "../../core/session.js";
 
-export const UNMATCHED_RULE = settings.defaultAllow
-  ? "Other requests are denied, unless the last permission is a deny and no wildcard intention denies them."
-  : "Other requests are denied.";
-
+const ANY_REQUEST = { PathPrefix: "/" };
 const PATHS = /** @type {const} */ ({ PathPrefix: "Prefix", PathExact: "Exact", PathRegex: "Regular expression" });
 const MATCHERS = /** @type {const} */ (["Exact", "Prefix", "Suffix", "Contains", "Regex", "Present"]);
 
@@ -127,23 +123,47 @@ function permissionEditor(permission) {
       kept({ ...permission, ...http }, ["Action", "HTTP", "Methods", "Header", ...Object.keys(PATHS)]),
       headers.fields,
     ],
-    value: () => ({
-      ...permission,
-      Action: action.value,
-      HTTP: {
+    value() {
+      const match = {
         ...http,
         [initial]: undefined,
-        [kind.value]: path.value || undefined,
+        [kind.value]: path.value.trim() || undefined,
         Methods: unlessEmpty(items(methods.value.toUpperCase())),
         Header: unlessEmpty(headers.value()),
-      },
-    }),
+      };
+      return { ...permission, Action: action.value, HTTP: Object.values(match).some(Boolean) ? match : ANY_REQUEST };
+    },
   };
 }
 
-/** @param {Permission[] | undefined} permissions */
+/** @param {Permission} permission */
+const isForAnyRequest = ({ Action, ...match }) => JSON.stringify(match) === JSON.stringify({ HTTP: ANY_REQUEST });
+
+/**
+ * The permissions, and a last row for all other requests. A list that ends with an allow denies
+ * those by itself; after a deny, only a permission for any request makes their verdict certain.
+ * @param {Permission[] | undefined} permissions
+ */
 export function permissionsEditor(permissions) {
   /** @type {Permission} */
-  const blank = { Action: "allow", HTTP: { PathPrefix: "/" } };
-  return repeated("permission", permissions ?? [blank], blank, permissionEditor, true);
+  const blank = { Action: "allow", HTTP: ANY_REQUEST };
+  const listed = [...(permissions ?? [blank])];
+  const storedLast = listed.length > 1 && isForAnyRequest(listed[listed.length - 1]) ? listed.pop() : undefined;
+  /** @type {[string, string][]} */
+  const choices = Object.entries({ deny: "Deny", allow: "Allow" });
+  const isLeftOpen = !storedLast && listed.at(-1)?.Action === "deny";
+  if (isLeftOpen) choices.push(["", "As the default policy and the wildcard intentions decide"]);
+  const others = select(choices, storedLast?.Action ?? (isLeftOpen ? "" : "deny"));
+  const list = repeated("permission", listed, blank, permissionEditor, true);
+
+  /** @returns {Permission[]} */
+  function value() {
+    const all = list.value();
+    const last = all.at(-1);
+    const isImplied = others.value === "deny" && last?.Action === "allow" && storedLast?.Action !== "deny";
+    if (!others.value || isImplied || (last && isForAnyRequest(last) && !storedLast)) return all;
+    return [...all, { Action: others.value, HTTP: ANY_REQUEST }];
+  }
+
+  return { fields: [list.fields, row(field("All other requests", others))], value };
 }
