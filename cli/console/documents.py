@@ -116,9 +116,9 @@ def parse_entries(text: str) -> list[Any]:
 
 def as_entry(parsed: Any, other_kinds: Mapping[str, type] | None = None) -> Any:
     """:func:`as_json` for a config entry, or for an item of ``other_kinds``."""
-    from lictor.registry.config_entries.hcl_blocks import BODIES, entry_document
+    from lictor.registry.config_entries.hcl_blocks import entry_document
 
-    return entry_document(parsed, {**BODIES, **(other_kinds or {})})
+    return entry_document(parsed, other_kinds)
 
 
 def as_json(parsed: Any, hint: Any) -> Any:

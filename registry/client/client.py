@@ -36,7 +36,7 @@ from lictor.registry.model.questions.acl import ReadOwnToken
 from lictor.registry.model.questions.base import Mode, Question, length_of
 from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 from lictor.registry.model.questions.cluster import ReadReplicated
-from lictor.registry.model.questions.history import PlanRollback, ReadChanges
+from lictor.registry.model.questions.history import PlanRollback, PlanUndelete, ReadChanges
 from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.model.questions.wrappers import At, WithToken, plain_question
 from lictor.registry.model.restore_consent import NO_CONSENT, Consent
@@ -90,7 +90,7 @@ def _is_read_once(question: Question) -> bool:
     inner = question.question if isinstance(question, WithToken) else question
     if isinstance(inner, FindClaims | TryWrites):
         return True
-    return isinstance(inner, At | ReadChanges | PlanRollback | ReadReplicated)
+    return isinstance(inner, At | ReadChanges | PlanRollback | PlanUndelete | ReadReplicated)
 
 
 class RemoteServers(WriteAPI):

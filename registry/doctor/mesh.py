@@ -65,12 +65,12 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
         if is_maintenance(check):
             fewest = min(maintained[name], key=len)
             check = fewest[0]
-            reason = _one_line(check.notes or check.output)
+            reason = one_line(check.notes or check.output)
             subject = "its only instance is" if count == 1 else f"all of its {count} instances are"
             yield warning(
                 name,
                 f"{subject} in maintenance; on {check.node}: {reason}",
-                f"When the work is done, end it with {_ending_commands(facts, fewest)}.",
+                f"When the work is done, end it with {ending_commands(facts, fewest)}.",
             )
             continue
         if all(each.output == SCALED_TO_ZERO_OUTPUT for each in checks):
@@ -80,7 +80,7 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
                 "Unless it is scaled to zero on purpose, check the Service's selector.",
             )
             continue
-        output = _one_line(check.output) or "it has reported no result, or one without output"
+        output = one_line(check.output) or "it has reported no result, or one without output"
         state = "its only instance fails" if count == 1 else f"none of its {count} instances passes"
         where = f" ({first_names(containers[name])})" if name in containers else ""
         yield error(
@@ -90,7 +90,7 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
         )
 
 
-def _ending_commands(facts: Facts, checks: list[HealthCheck]) -> str:
+def ending_commands(facts: Facts, checks: list[HealthCheck]) -> str:
     """What ends each maintenance of one instance. Only its own agent ends an agent's mode."""
     return " and ".join(
         f"`{in_datacenter(facts, target.ending_command)}`"
@@ -100,7 +100,8 @@ def _ending_commands(facts: Facts, checks: list[HealthCheck]) -> str:
     )
 
 
-def _one_line(text: str) -> str:
+def one_line(text: str) -> str:
+    """The start of a check's output, without line breaks."""
     return " ".join(text[:MAX_OUTPUT].split())
 
 

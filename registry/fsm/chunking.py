@@ -47,15 +47,15 @@ def steps(state: State, command: AnyCommand) -> Iterator[AnyCommand]:
     if not isinstance(command, DeleteTree) or not takes_steps(state, command):
         yield command
         return
-    prefix = command.prefix
+    prefix, after = command.prefix, state.index
     cuts = state.kv.prefix_cuts(prefix, KEYS_PER_COMMAND)
     crowded, count = _crowded(state, prefix)
     for number, (first, end) in enumerate(zip([prefix, *cuts], [*cuts, None], strict=True), 1):
         if end is None or number * KEYS_PER_COMMAND > count:
-            yield DeleteKeys(prefix, first, end)
+            yield DeleteKeys(prefix, first, end, after=after)
         else:
             low, high = max(0, bisect_right(crowded, first) - 1), bisect_left(crowded, end)
-            yield DeleteKeys(prefix, first, end, tuple(crowded[low:high]))
+            yield DeleteKeys(prefix, first, end, tuple(crowded[low:high]), after)
 
 
 def _crowded(state: State, prefix: str) -> tuple[list[str], int]:

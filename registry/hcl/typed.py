@@ -6,8 +6,8 @@ with two values is refused, so that nothing in a file is lost.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable
+from dataclasses import dataclass
 from functools import cache
 from types import UnionType
 from typing import Any, Union, get_args, get_origin
@@ -43,8 +43,6 @@ def field_types(struct: Any) -> dict[str, Any]:
 class Converter:
     """Converts HCL, parsed with the option ``located``, to JSON values. It does not check types."""
 
-    refined: Mapping[type, Mapping[str, Any]] = field(default_factory=dict)
-    """For each struct with untyped fields, the types to which those fields are decoded later."""
     is_lenient: bool = False
     """Whether to apply the looser rules of an agent's configuration file.
 
@@ -78,7 +76,7 @@ class Converter:
                 other = get_args(option)[1]
             elif isinstance(option, type) and issubclass(option, msgspec.Struct):
                 is_struct = True
-                fields |= {**field_types(option), **self.refined.get(option, {})}
+                fields |= field_types(option)
         found: dict[str, Any] = {}
         spellings: dict[str, str] = {}
         for block in blocks:

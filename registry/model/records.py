@@ -469,7 +469,8 @@ class SourceIntention(Record, frozen=True, kw_only=True):
     legacy_create_time: int = 0
     """Internal.
 
-    Nanoseconds since the Unix epoch, like the next field. Responses print both as text.
+    Nanoseconds since the Unix epoch, like the next field. Responses print both as text, and an
+    entry omits them for a source without an ID.
     """
     legacy_update_time: int = 0
     """Internal."""

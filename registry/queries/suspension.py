@@ -12,10 +12,13 @@ from lictor.registry.acl.authorizer import Authorizer, Grant
 from lictor.registry.model.apply import KV
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.history import (
+    ListKeyDeletes,
     ListKeyEvents,
     ListRevisions,
     PlanRollback,
+    PlanUndelete,
     ReadChanges,
+    ReadKeyCoverage,
 )
 from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
@@ -36,7 +39,10 @@ _KEY_READS: Final = (
     NameKeys,
     SearchKeys,
     ListKeyEvents,
+    ListKeyDeletes,
     PlanRollback,
+    PlanUndelete,
+    ReadKeyCoverage,
     FindClaims,
 )
 _SESSION_READS: Final = (ReadSession, NodeSessions, ListSessions)

@@ -48,6 +48,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
 
+from .acl.last_manager import GUARDED, LastManagerGuard
 from .format_gate import in_cluster_format, supported_format
 from .quota import StateQuota
 from .write_timings import WriteTimings
@@ -90,6 +91,8 @@ class Replica:
         self.quota = StateQuota(machine, runtime)
         self.timings = WriteTimings(runtime.clock.now)
         self.on_propose: ProposalHook | None = None
+        self.manager_guard: LastManagerGuard | None = None
+        """``None`` without ACLs."""
 
     async def close(self) -> None:
         """Stop the Raft node. Every acknowledged write is on disk."""
@@ -104,6 +107,8 @@ class Replica:
             NotLeader: nothing was done, or only what is safe to repeat.
             RegistryError: refused, or the outcome is unknown.
         """
+        if type(command) in GUARDED and self.manager_guard is not None:
+            await self.manager_guard.admit(command)
         result: object = None
         for steps_done, step in enumerate(steps(self.machine.state, command)):
             try:
@@ -130,6 +135,9 @@ class Replica:
             is_costly = weight(state, command) > CHEAP_RECORDS
             if is_costly or takes_steps(state, command) or reads_trees(command):
                 return None
+        guard = self.manager_guard
+        if type(command) in GUARDED and guard is not None and not guard.admits_now(command):
+            return None
         return self._propose(command, origin)
 
     def _propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:

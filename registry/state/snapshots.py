@@ -34,7 +34,7 @@ from .history.audit_log import AuditHead, AuditLine, AuditLog
 from .history.changes import History
 from .history.gc_untracked import untracked
 from .history.holes import Holes
-from .history.records import Commit, Extent, Sifted, Version
+from .history.records import Commit, DeleteStep, Extent, Sifted, Version
 from .reaping import Floors
 
 if TYPE_CHECKING:
@@ -151,10 +151,20 @@ class AuditLines(msgspec.Struct, frozen=True, array_like=True):
     lines: list[AuditLine]
 
 
-_STORED_COMMITS: Final = msgspec.msgpack.Decoder(
-    list[tuple[int, int, str, int, list[tuple[str, Any, int, msgspec.Raw, bool]]]]
-)
-"""``list[Commit]``, with each record left for the decoder of its table."""
+class _StoredCommit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A ``Commit`` or ``DeleteStep``, with each record left for the decoder of its table."""
+
+    index: int
+    time: int
+    accessor: str
+    cost: int
+    versions: list[tuple[str, Any, int, msgspec.Raw, bool]]
+    after: int = 0
+    prefix: str = ""
+    is_final: bool = False
+
+
+_STORED_COMMITS: Final = msgspec.msgpack.Decoder(list[_StoredCommit])
 
 KINDS: Final[tuple[type[Any], ...]] = (
     Head, TableHead, Tombstones, Changes, Rows, Staged, StagedEnd, End,
@@ -507,11 +517,11 @@ class Loader[StoreT: Store]:
 
     def _commits(self, frame: Commits) -> list[Commit]:
         stored, decoders = _STORED_COMMITS.decode(frame.commits), self._past_decoders
-        if unknown := {each[0] for commit in stored for each in commit[4]} - decoders.keys():
+        if unknown := {each[0] for commit in stored for each in commit.versions} - decoders.keys():
             message = f"the snapshot has a history of {min(unknown)!r}, which this version lacks"
             raise ValueError(message)
         commits = []
-        for index, time, accessor, cost, changes in stored:
+        for commit in stored:
             versions = [
                 Version(
                     self._tables[table].name,  # one string for all versions
@@ -520,9 +530,14 @@ class Loader[StoreT: Store]:
                     decoders[table].decode(old),
                     purged,
                 )
-                for table, key, at, old, purged in changes
+                for table, key, at, old, purged in commit.versions
             ]
-            commits.append(Commit(index, time, accessor, cost, tuple(versions)))
+            fields = commit.index, commit.time, commit.accessor, commit.cost, tuple(versions)
+            if commit.after:
+                commits.append(DeleteStep(*fields, commit.after, commit.prefix, commit.is_final))
+                self.format_version = max(self.format_version, Since.DELETE_STEPS)
+            else:
+                commits.append(Commit(*fields))
         return commits
 
     def _named(self, table: str) -> Table[Any]:

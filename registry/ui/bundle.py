@@ -60,7 +60,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     datacenter: str
     domain: str
     acl_enabled: bool
-    default_allow: bool
     dashboard: str
     """The URL template of a service's dashboard; empty for none."""
 

@@ -184,6 +184,7 @@ WITHOUT_BODY = (
     "PUT /v1/lictor/operator/raft/admit/{name}",
     "PUT /v1/lictor/rollback/config/{entry}",
     "PUT /v1/lictor/rollback/kv/{key}",
+    "PUT /v1/lictor/undelete/kv/{key}",
     "GET /v1/operator/keyring",
     "POST /v1/acl/logout",
     "POST /v1/operator/raft/transfer-leader",

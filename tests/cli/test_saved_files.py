@@ -166,15 +166,6 @@ def test_a_comment_ends_at_a_lone_carriage_return(run, command):
     assert run(command, text.replace("\n", "\r")) == run(command, text)
 
 
-def test_a_mistyped_resource_gets_a_warning(run):
-    assert "key_prefx" in run("policy", 'key_prefx "a" { policy = "deny" }')[0].stderr
-    assert "Warning" not in run("policy", 'Key_Prefix "a" { Policy = "deny" }')[0].stderr
-
-
-def test_an_empty_file_of_rules_gets_a_warning(run):
-    assert "has no rules" in run("policy", "\n")[0].stderr
-
-
 @pytest.mark.parametrize("status", [200, 403])
 def test_an_empty_token_file_is_pointed_out_once(lictor, agent, reply, tmp_path, status):
     agent.answers["PUT /v1/kv/a"] = reply(status, b"true")

@@ -286,6 +286,18 @@ def test_intentions_are_written_by_name(c, web):
 
 
 @only_lictor
+def test_a_delete_is_undone(c, p):
+    for name in "ab":
+        c.kv.put(f"{p}{name}", "old")
+    c.kv.delete_prefix(p)
+    c.kv.put(f"{p}b", "new")
+    plan = c.history.undelete(p, recurse=True, dry_run=True)
+    assert (plan.restored, plan.skipped) == ((f"{p}a",), (lc.SkippedKey(f"{p}b", "written"),))
+    assert c.history.undelete(p, recurse=True, index=plan.index) == plan
+    assert [c.kv.get(f"{p}{name}").value for name in "ab"] == [b"old", b"new"]
+
+
+@only_lictor
 def test_a_key_is_rolled_back_and_purged(c, p):
     key = f"{p}a"
     for value in ("good", "bad"):

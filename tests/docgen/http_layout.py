@@ -57,7 +57,7 @@ _PREFIXES = {
     "snapshot": ("snapshot",),
     "federation": ("federation", "datacenters"),
     "migration": ("migration",),
-    "history": ("history", "rollback", "stream", "audit"),
+    "history": ("history", "undelete", "rollback", "stream", "audit"),
     "diagnostics": ("doctor", "top", "quota", "dns", "/debug", "openapi"),
     "internal": ("internal",),
 }

@@ -15,6 +15,7 @@ REQUESTS = [
     ("PUT /v1/kv/{key}", "k", "hunter2"),
     ("PUT /v1/lictor/rollback/kv/{key}", "k?to=$index&cas=99999", None),
     ("DELETE /v1/kv/{key}", "k", None),
+    ("PUT /v1/lictor/undelete/kv/{key}", "k", None),
     ("DELETE /v1/lictor/history/kv/{key}", "k", None),
     ("DELETE /v1/lictor/history/config/{entry}", "service-defaults/web", None),
     ("PUT /v1/txn", "", [{"KV": {"Verb": "set", "Key": "t", "Value": "aHVudGVyMg=="}}]),

@@ -9,7 +9,7 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure
 from lictor.registry.model.apply import ADOPTED, WriteProblem
 
-from .acl import holders_of, in_order, problems_of
+from .acl import in_order, problems_of
 from .changes import Change, acl_ids, changes_between
 from .folder import Folder
 from .live_state import inventory_item, read_inventories, read_items, readable_inventories
@@ -61,9 +61,6 @@ class Difference:
         self._check(
             list(problems_of(agent, self.acl_changes, folder.items)), with_all_flows=with_all_flows
         )
-        for change in self.acl_changes:
-            if change.new is None and (holders := holders_of(agent, change.item)):
-                warn(f"deleting {change.id} takes it from {holders}")
 
     def _compare_folder(self, agent: HTTPClient, folder: Folder, name: str, mode: Mode) -> None:
         desired, explicit = folder.items, folder.layout.name

@@ -115,6 +115,8 @@ class ServerContext:
     process: ProcessAccess | None = None
     names: DNSExplainer | None = None
     """``None`` if DNS is disabled."""
+    envoy_warnings: Callable[[Mapping[str, Any]], list[str]] | None = None
+    """The warnings about a ``Config`` of ``proxy-defaults`` with which Envoy cannot start."""
     openapi: Callable[[], Mapping[str, object]] = dict
     """The OpenAPI document of this server's routes; the first call builds it, which is slow."""
     gateways: dict[str, GatewayState] = field(default_factory=dict)

@@ -22,7 +22,7 @@ def has_prefix(config: HTTPConfig) -> bool:
     return root_of(config.ui_path).startswith(f"{config.path_prefix}/")
 
 
-def page(path: str, raw_path: str, config: HTTPConfig, *, servers_deny: bool) -> Reply | None:
+def page(path: str, raw_path: str, config: HTTPConfig) -> Reply | None:
     """The UI's response for the decoded ``path``; ``None`` if there is nothing at that path."""
     root = root_of(config.ui_path)
     if not path.startswith(root):
@@ -36,7 +36,6 @@ def page(path: str, raw_path: str, config: HTTPConfig, *, servers_deny: bool) ->
         datacenter=config.datacenter,
         domain=config.domain.strip("."),
         acl_enabled=config.acl_enabled,
-        default_allow=config.default_allow and not servers_deny,
         dashboard=config.ui_dashboard,
     )
     found = bundle.find(name, settings, raw_path.count("/") - root.count("/"))

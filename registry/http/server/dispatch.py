@@ -76,7 +76,7 @@ class Dispatcher:
         self._acls = context.acl_cache
         self._workers = context.workers
         self._callers = context.workers.callers
-        self._resolver = RouteResolver(router, config, lambda: context.servers_default.denies)
+        self._resolver = RouteResolver(router, config)
         self._bodies = BodyReader(config, clock)
         self._responder = Responder(context, metrics, self._forward)
         self._encoder = self._responder.encoder

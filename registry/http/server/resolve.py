@@ -7,7 +7,6 @@ unknown path, blocked path, write restriction; then malformed query string and m
 from __future__ import annotations
 
 import html
-from collections.abc import Callable
 from ipaddress import ip_address, ip_network
 from typing import Final
 from urllib.parse import urlsplit
@@ -46,12 +45,8 @@ MAX_PATH: Final = input_limits.PATH.maximum
 class RouteResolver:
     """Finds the endpoints of one HTTP server."""
 
-    def __init__(
-        self, router: Router, config: HTTPConfig, servers_deny: Callable[[], bool] = bool
-    ) -> None:
-        """``servers_deny``: whether the default intention policy of the servers is deny."""
+    def __init__(self, router: Router, config: HTTPConfig) -> None:
         self._router = router
-        self._servers_deny = servers_deny
         self._config = config
         self._writers = tuple(ip_network(net) for net in config.allow_write_from)
         self._pages = root_of(config.ui_path)
@@ -115,7 +110,7 @@ class RouteResolver:
             return FRONT_PAGE if path == "/" else None
         if path == "/" != self._pages:
             return _moved(method, self._pages, "")
-        found = page(path, raw_path, self._config, servers_deny=self._servers_deny())
+        found = page(path, raw_path, self._config)
         if (
             found is None
             and (prefix := self._config.path_prefix)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, lru_cache, partial
+from typing import Any
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -59,6 +60,7 @@ class HTTPServer:
         metrics: CollectorRegistry | None = None,
         process: ProcessAccess | None = None,
         names: DNSExplainer | None = None,
+        envoy_warnings: Callable[[Mapping[str, Any]], list[str]] | None = None,
         cache: Cache | None = None,
         tokens: AgentTokens | None = None,
         limiter: RateLimiter | None = None,
@@ -129,6 +131,7 @@ class HTTPServer:
             intervals=Intervals(runtime.clock.now()),
             process=process,
             names=names,
+            envoy_warnings=envoy_warnings,
             openapi=lru_cache(lambda: document(self.router.rows, version=__version__)),
             cache=self.cache,
             last_known=last_known,

@@ -99,6 +99,8 @@ class DeleteKeys(Command, frozen=True, tag="kv-delete-keys"):
     """``None`` for no upper bound."""
     crowded: tuple[str, ...] = ()
     """Prefixes of keys whose values the history would drop before the whole tree is deleted."""
+    after: int = 0
+    """The index at which the delete was split, by which the history groups its steps."""
 
     @override
     def targets(self) -> Iterable[str]:

@@ -55,7 +55,7 @@ from .migration import (
     RecoverMigration,
     StartMigration,
 )
-from .tokens import BootstrapToken, LogIn, LogOut
+from .tokens import BootstrapToken, LogIn, LogOut, TryACLWrites
 
 AnyOperatorRequest: TypeAlias = (
     ListPeers
@@ -86,6 +86,7 @@ AnyOperatorRequest: TypeAlias = (
     | BootstrapToken
     | LogIn
     | LogOut
+    | TryACLWrites
     | InviteHost
     | ReportProxy
     | ListProxies

@@ -116,7 +116,12 @@ def _listed(
 
 
 def _authorized_run(view: View, caller: Caller, question: TryWrites, _: Matches) -> DryRun:
-    return _run(view, _authorizer(caller), question)
+    authorizer = caller.authorizer
+    # a gateway's entry or an intention can be written without reading any key or service
+    is_mesh_writer = authorizer.allows("mesh", "", "write")
+    if not (is_mesh_writer or authorizer.allows_any("intentions", "write")):
+        _authorizer(caller)
+    return _run(view, authorizer, question)
 
 
 @query(acl=During(_authorized_run))
@@ -140,16 +145,15 @@ def _run(view: View, authorizer: Authorizer, question: TryWrites) -> DryRun:
             problems[id_] = WriteProblem(id=id_, error=str(error), denied=readable)
     tried = []
     for write in metered(_decoded(question.entries)):
-        id_, readable = id_of(write), False
-        kind, name = target_of(write)
         try:
-            for spelling in (name, getattr(read_entry(view, kind, name), "name", name)):
-                _require_read(authorizer, kind, spelling)
-            readable = True
-            tried.append(write)
             COMMANDS[type(write)].acl(acl, write)
         except PermissionDenied as error:
-            problems[id_] = WriteProblem(id=id_, error=str(error), denied=readable)
+            hidden = _read_denial(view, authorizer, write)
+            id_ = id_of(write)
+            problems[id_] = WriteProblem(id=id_, error=str(hidden or error), denied=not hidden)
+            if hidden:
+                continue
+        tried.append(write)
     found = dry_run(state, tried) if tried else DryRun()
     # a refusal can name other services, which a writer would learn from the write itself
     reads_all = authorizer.readable("service").has_all()
@@ -160,6 +164,17 @@ def _run(view: View, authorizer: Authorizer, question: TryWrites) -> DryRun:
         for each in found.problems
     )
     return replace(found, problems=(*refusals, *problems.values()))
+
+
+def _read_denial(view: View, authorizer: Authorizer, write: EntryWrite) -> PermissionDenied | None:
+    """Why the token may not read the entry of ``write``; ``None`` if it may."""
+    kind, name = target_of(write)
+    try:
+        for spelling in (name, getattr(read_entry(view, kind, name), "name", name)):
+            _require_read(authorizer, kind, spelling)
+    except PermissionDenied as error:
+        return error
+    return None
 
 
 def _decoded(entries: str) -> list[EntryWrite]:

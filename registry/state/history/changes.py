@@ -41,6 +41,7 @@ from .records import (
     COMMIT_COST,
     VERSION_COST,
     Commit,
+    DeleteStep,
     Extent,
     Sifted,
     Version,
@@ -198,8 +199,9 @@ class History:
         commits, keys = self.commits, self.versions[KV]
         is_plain, added, room = not retention.exclude, 0, retention.max_bytes - self.size_bytes
         for applied in batch:
-            changes = applied.changes
-            if len(changes) == 1 and is_plain and changes[0][0].name == KV:
+            changes, write = applied.changes, applied.entry.command
+            is_step = type(write) is DeleteKeys
+            if len(changes) == 1 and is_plain and changes[0][0].name == KV and not is_step:
                 # the usual write: what _add() does, with less work
                 key: Any
                 _, key, old, _, _ = changes[0]
@@ -216,7 +218,6 @@ class History:
                 if added <= room and cost <= MAX_COMMIT_COST:
                     continue
             else:
-                write = applied.entry.command
                 if type(write) is DeleteKeys and write.crowded and retention.fair:
                     changes = self._skip_crowded(applied, write.crowded)
                     yield 0
@@ -270,8 +271,11 @@ class History:
             versions.append(Version(table.name, key, index, old))
             cost += cost_of(key, old)
         if versions:
-            accessor = applied.entry.origin.accessor
-            self.extend([Commit(index, applied.time, accessor, cost, tuple(versions))])
+            fields = index, applied.time, applied.entry.origin.accessor, cost, tuple(versions)
+            if type(write := applied.entry.command) is DeleteKeys and write.after:
+                self.extend([DeleteStep(*fields, write.after, write.prefix, write.end is None)])
+            else:
+                self.extend([Commit(*fields)])
         return cost
 
     def _fit(self, applied: Applied, retention: Retention, *, is_huge: bool) -> Iterator[int]:

@@ -46,7 +46,6 @@ interface Settings {
   datacenter: string;
   domain: string;
   aclEnabled: boolean;
-  defaultAllow: boolean;
   dashboard: string;
 }
 

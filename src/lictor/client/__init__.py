@@ -53,8 +53,10 @@ __all__ = [
     "Registration",
     "Revision",
     "Session",
+    "SkippedKey",
     "TagsAndMeta",
     "TransactionFailed",
+    "Undelete",
     "Unreachable",
     "Watch",
     "Weights",
@@ -82,7 +84,9 @@ if TYPE_CHECKING:
         NodeServices,
         Revision,
         Session,
+        SkippedKey,
         TagsAndMeta,
+        Undelete,
         Weights,
     )
     from .core.registration import Check, Registration
@@ -118,6 +122,7 @@ else:
         "core.live_settings": "LiveSettings",
         "core.lock_holder": "HeldLock",
         "core.records": "ConfigEntry Entry HealthCheck Instance Intention KeyChange Node Revision"
+        " SkippedKey Undelete"
         " Locality NodeService NodeServices Session TagsAndMeta Weights",
         "core.registration": "Check Registration",
     }

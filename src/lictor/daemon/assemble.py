@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -332,6 +332,7 @@ def _assemble_agent(
         metrics=port.metrics,
         process=process,
         names=dns,
+        envoy_warnings=_envoy_warnings,
         cache=cache,
         tokens=tokens,
         limiter=port.limiter,
@@ -436,3 +437,9 @@ def _node_id(config: AgentConfig, runtime: Runtime) -> str:
     if node_id != stored:
         runtime.disk.write_atomic(path, node_id.encode())
     return node_id
+
+
+def _envoy_warnings(config: Mapping[str, Any]) -> list[str]:
+    from lictor.connect.xds.bootstrap import config_warnings  # here, since few agents need it
+
+    return config_warnings(config)

@@ -38,6 +38,7 @@ from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.leader.coordinates import CoordinateLimits
 from lictor.registry.server.leader.features import FeatureRoutine
 from lictor.registry.server.leader.loop import LeaderLoop
+from lictor.registry.server.operations.acl_dry_run import ACLDryRunEndpoint
 from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
 from lictor.registry.server.operations.format_hold import FormatEndpoint
@@ -231,6 +232,7 @@ def assemble_server(
         )
     )
     server.operations.register(TokenEndpoint(lifecycle))
+    server.operations.register(ACLDryRunEndpoint(replica, settings))
     ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
     port.multiplexer.open(raft=transport.accept)  # RPC connections wait
     return server, transport

@@ -140,6 +140,7 @@ COMMANDS = f"""
     kv diff k/2
     kv rollback -to=20 k/1
     kv deleted k/
+    kv undelete -dry-run k/2
     kv timeline k/
     kv purge k/2
     plan folder

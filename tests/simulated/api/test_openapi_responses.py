@@ -86,7 +86,11 @@ READS = [
     ("POST /v1/lictor/kv/yaml/{key}", "app", {"a": 1}),
     ("GET /v1/lictor/kv/search", "?text=a", None),
     ("GET /v1/lictor/rollback/kv/{key}", "app?recurse&to=$index", None),
-    *((f"GET /v1/lictor/history/{kind}/{{prefix}}", "", None) for kind in ("folder", "deleted")),
+    ("PUT /v1/kv/{key}", "gone", None),
+    ("DELETE /v1/kv/{key}", "gone", None),
+    ("GET /v1/lictor/undelete/kv/{key}", "gone", None),
+    *((f"GET /v1/lictor/history/{kind}/{{prefix}}", "", None)
+      for kind in ("folder", "deleted", "deletes")),
     ("PUT /v1/lictor/hosts/adopt", "", "$adoption"),
     ("POST /v1/lictor/invitations", "", {"NamePrefix": "web-"}),
     ("GET /v1/lictor/stream", "?kv=app", None),

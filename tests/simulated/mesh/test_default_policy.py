@@ -49,13 +49,12 @@ async def decisions(cluster):
 
     body = {"Target": "web", "ClientCertURI": CALLER}
     authorized = await cluster.call("c", "POST", "/v1/agent/connect/authorize", body, token=ROOT)
-    page = await cluster.agents["c"]._http.local_calls.call("GET", "/ui/", {}, "", b"")
     return {
         authorized["Authorized"],
         (await get(f"/v1/connect/intentions/check?{PAIR}"))["Allowed"],
         (await get(f"/v1/lictor/intentions/explain?{PAIR}"))["Allowed"],
         await older_proxys_default(cluster),
-        b"defaultAllow&quot;:true" in page.body or b'defaultAllow":true' in page.body,
+        (await get(f"/v1/lictor/intentions/explain?{PAIR}"))["DefaultAllow"],
     }
 
 

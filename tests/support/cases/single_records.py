@@ -107,8 +107,13 @@ from lictor.registry.model.questions.catalog import (
     ServiceInstances,
 )
 from lictor.registry.model.questions.cluster import ReadAutopilot
-from lictor.registry.model.questions.history import ListRevisions, PlanRollback, ReadTimeline
-from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.history import (
+    ListRevisions,
+    PlanRollback,
+    ReadKeyCoverage,
+    ReadTimeline,
+)
+from lictor.registry.model.questions.kv import ListKeys, ListLocks, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.questions.mesh import (
     CompileChain,
     DumpGateway,
@@ -237,6 +242,7 @@ class Subject:
             FailOverQuery(name, "dc1"),
             ListRevisions("kv", f"{name}/key", 10),
             ReadTimeline(name, 10),
+            ReadKeyCoverage(f"{name}/key", recurse=False),
             PlanRollback(f"{name}/key", recurse=False, index=index, time=0),
             ReadOwnToken(self.secret),
             ResolveToken(self.secret),
@@ -244,6 +250,7 @@ class Subject:
             FindAddress(self.address),
             FindAddress("192.0.2.1"),
             SearchKeys(f"{name}/", "1"),
+            ListLocks(f"{name}/", node=name),
             CompileChain(name, "dc1"),
             ReadOperations((KeyOperation("get", f"{name}/key"), GetNode("", name))),
         ]
@@ -317,7 +324,7 @@ class Subject:
                 agent/connect/ca/leaf/{service} query/{query}/execute query/{query}/explain""",
             self.id: """acl/binding-rule/{id} acl/policy/{id} acl/role/{id} acl/token/{accessor}
                 query/{query} connect/intentions/{id} session/info/{session}""",
-            key: "kv/{key} lictor/history/kv/{key}",
+            key: "kv/{key} lictor/history/kv/{key} lictor/history/coverage/{key}",
             local: """agent/service/{service} agent/health/service/id/{service}
                 agent/health/service/name/{service}""",
             ends: "connect/intentions/exact connect/intentions/check lictor/intentions/explain",
@@ -367,12 +374,13 @@ REASONS = {
         /v1/lictor/kv/search /v1/lictor/doctor /v1/lictor/traffic /v1/lictor/quota
         /v1/lictor/traffic/subsets /v1/lictor/traffic/routes
         /v1/lictor/traffic/services /v1/lictor/traffic/history/{service}
-        /v1/lictor/traffic/paths/{service}
+        /v1/lictor/traffic/paths/{service} /v1/lictor/kv/locks
     """,
     "reads a range of the history or of the audit log": """
         ReadHistoryStatus ListKeyEvents ReadAudit SearchAudit ReadChanges /v1/lictor/audit
         /v1/lictor/audit/search /v1/lictor/history /v1/lictor/history/folder/{prefix}
-        /v1/lictor/history/deleted/{prefix} /v1/lictor/stream
+        /v1/lictor/history/deleted/{prefix} /v1/lictor/stream ListKeyDeletes PlanUndelete
+        /v1/lictor/history/deletes/{prefix} /v1/lictor/undelete/kv/{key}
     """,
     "relates its subject to every service": """
         ReadTopology /v1/internal/ui/service-topology/{service} /v1/lictor/intentions/plan

@@ -19,10 +19,10 @@ PROXY_SUFFIX: Final = "-sidecar-proxy"
 
 async def read_refusal(
     request: Request, source: str, destination: str, namespace: str, port: int = DECLARED_PORT
-) -> tuple[Refusal, bool]:
-    """The decision of the labels, and whether instances are hidden from the token."""
+) -> Refusal:
+    """The decision of the labels of the instances that the token may read."""
     if namespace != DEFAULT_NS:
-        return Refusal(), False
+        return Refusal()
     questions = ServiceHealth(destination, connect=True), ServiceHealth(destination + PROXY_SUFFIX)
     discovered, proxies = [
         await request.server.read(at(request, question), mode=request.read_options.mode)
@@ -30,7 +30,7 @@ async def read_refusal(
     ]
     instances = chain(discovered.value, filter(lacks_declared_port, proxies.value))
     labels = await request.offload(AllowLabels, instances)
-    return labels.refusal(source, destination, port), discovered.filtered or proxies.filtered
+    return labels.refusal(source, destination, port)
 
 
 def lacks_declared_port(instance: CheckServiceNode) -> bool:

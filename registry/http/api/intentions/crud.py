@@ -285,7 +285,7 @@ async def check_intention(request: Request) -> Reply[IntentionCheck]:
     if not verdict.allowed:
         return Reply.of({"Allowed": False})
     source = rules.qualified(pair.source, pair.source_ns)
-    label, _ = await read_refusal(request, source, pair.destination, pair.destination_ns)
+    label = await read_refusal(request, source, pair.destination, pair.destination_ns)
     return Reply.of({"Allowed": not label.is_total})
 
 

@@ -137,7 +137,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     access = rules.access_of(applying, found, default_allow=default_allow)
     decision = await _decide(request, found, access, _sent_request(request))
     verdict, source = decision.verdict, rules.qualified(about.source, about.source_ns)
-    label, _ = await read_refusal(request, source, about.destination, about.destination_ns, port)
+    label = await read_refusal(request, source, about.destination, about.destination_ns, port)
     caller = await call_ends.read_end(request, about.source, about.source_ns)
     callee = await call_ends.read_end(request, about.destination, about.destination_ns)
     needs_http = verdict.blind or bool(decision.allowed and (access.permissions or access.jwt))

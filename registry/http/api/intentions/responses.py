@@ -56,7 +56,7 @@ class Intention(Record, frozen=True, kw_only=True):
     """Your own keys and values: up to 64 pairs."""
     precedence: int
     created_at: str
-    """When an intention with an ID was created, in RFC 3339."""
+    """When it was created, in RFC 3339. The zero time if that is not known."""
     updated_at: str
     """When it was last updated, in RFC 3339."""
     hash: str

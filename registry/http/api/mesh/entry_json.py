@@ -83,6 +83,8 @@ def _with_values(shown: object, values: dict[str, Any]) -> msgspec.Raw:
 
 
 def _with_times(source: Any) -> Any:
+    if not source.legacy_id:  # Terraform compares the entry with what it wrote
+        return replace(source, legacy_create_time=0, legacy_update_time=0)
     times = {"legacy_create_time": source.legacy_create_time}
     times["legacy_update_time"] = source.legacy_update_time
     return replace(source, **{name: go_time(time) for name, time in times.items() if time})

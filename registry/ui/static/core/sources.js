@@ -33,7 +33,7 @@ export const dns = (name, type) => ({
   path: "lictor/dns/explain",
   query: { name, type },
   poll: 5,
-  needs: "agent:read",
+  needs: "service:read on the service in the name, or node:read on its node",
 });
 
 /** @type {Source<NodeDump[]>} */
@@ -101,11 +101,25 @@ export const revisions = (subject, limit, needs) => ({
   needs,
 });
 
-/** @type {(list: "folder" | "deleted", prefix: string, page: string) => Source<KeyEvents>} */
-export const keyEvents = (list, prefix, page) => ({
-  path: `lictor/history/${list}/${prefix}`,
+/** @type {(prefix: string, page: string) => Source<KeyEvents>} */
+export const keyEvents = (prefix, page) => ({
+  path: `lictor/history/folder/${prefix}`,
   query: { limit: 100, page },
-  needs: list === "deleted" ? "key:write" : "key:read or key:list",
+  needs: "key:read or key:list",
+});
+
+/** @type {(prefix: string, page: string) => Source<KeyDeletes>} */
+export const keyDeletes = (prefix, page) => ({
+  path: `lictor/history/deletes/${prefix}`,
+  query: { limit: 50, page },
+  needs: "key:write",
+});
+
+/** @type {(name: string, recurse: boolean) => Source<KeyCoverage>} */
+export const keyCoverage = (name, recurse) => ({
+  path: `lictor/history/coverage/${name}`,
+  query: { recurse },
+  needs: "key:write",
 });
 
 /** @type {(name: string, limit: number) => Source<StatusChange[]>} */

@@ -11,6 +11,7 @@ import { h } from "../core/dom.js";
 import { count, hostPort, number } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
+import { locks } from "./kv/locks.js";
 import { maintenanceButton, maintenanceOf } from "./maintenance.js";
 import { instanceLink, serviceLink } from "./services.js";
 import { sessionTable } from "./sessions.js";
@@ -75,10 +76,12 @@ export function node(signal, name) {
   return [
     heading(name, { parents: [["Nodes", to(["nodes"])]], actions: maintenanceButton(signal, { Node: name }) }),
     maintenanceOf(signal, { Node: name }),
-    live(signal, [sources.node(name), sources.sessions(name)], (found, sessions) => {
+    live(signal, [sources.node(name), sources.sessions(name), locks({ node: name })], (found, sessions, held) => {
       if (!found) return empty("Node not found", "It may have left the cluster.");
       const checks = Map.groupBy(found.Checks ?? [], (check) => check.ServiceID);
-      const countsOf = (/** @type {Service} */ service) => countChecks(checks.get(service.ID) ?? []);
+      const sidecars = Map.groupBy(found.Services ?? [], (service) => service.Proxy?.DestinationServiceID);
+      const countsOf = (/** @type {Service} */ service) =>
+        countChecks([service, ...(sidecars.get(service.ID) ?? [])].flatMap((each) => checks.get(each.ID) ?? []));
       const notable = (found.Checks ?? []).filter((check) => !check.ServiceID || check.Status !== "passing");
       return [
         facts(
@@ -115,7 +118,7 @@ export function node(signal, name) {
               ),
             )
           : null,
-        sessions.length > 0 && section("Sessions", sessionTable(signal, sessions)),
+        sessions.length > 0 && section("Sessions", sessionTable(signal, sessions, held)),
       ];
     }),
   ];

@@ -14,6 +14,7 @@ import { settings } from "../core/session.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { dns } from "./dns.js";
+import { ALL_GATEWAYS, UNCOUNTED_GATEWAYS, unlessGateway } from "./gateway.js";
 import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/service.js";
 import { maintenanceButton, maintenanceOf } from "./maintenance.js";
@@ -27,11 +28,11 @@ import { traffic } from "./traffic.js";
 
 /** @type {[path: string, text: string, view: View][]} */
 const TABS = [
-  ["traffic", "Traffic", traffic],
+  ["traffic", "Traffic", unlessGateway(UNCOUNTED_GATEWAYS, traffic)],
   ["instances", "Instances", instances],
-  ["topology", "Topology", serviceTopology],
+  ["topology", "Topology", unlessGateway(UNCOUNTED_GATEWAYS, serviceTopology)],
   ["tap", "Tap", tap],
-  ["routing", "Routing", routing],
+  ["routing", "Routing", unlessGateway(ALL_GATEWAYS, routing)],
   ["intentions", "Intentions", intentionsOf],
   ["dns", "DNS", dns],
   ["timeline", "Timeline", timeline],

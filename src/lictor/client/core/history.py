@@ -8,7 +8,7 @@ from typing import Any, Final
 from .api import API, Async, Sync, operation
 from .config_entries import entry_path, read_entry
 from .kv import Moment, key_path, moment
-from .records import ConfigEntry, Entry, KeyChange, Record, Revision, config_entry
+from .records import ConfigEntry, Entry, KeyChange, Record, Revision, Undelete, config_entry
 from .requests import Read, convert, get, switch, write
 from .response import Response
 from .steps import Steps
@@ -90,6 +90,19 @@ class History[Mode: (Sync, Async)](API[Mode]):
         query = {"to": str(to), "recurse": switch(recurse), "cas": str(cas)}
         response = yield from write("PUT", f"{ROLLBACK}/kv/{key_path(key)}", query)
         return response.decode(bool)
+
+    @operation
+    def undelete(
+        self, key: str, *, recurse: bool = False, index: int | None = None, dry_run: bool = False
+    ) -> Steps[Undelete]:
+        """Bring back what one delete removed of a key, or with ``recurse`` of a prefix.
+
+        It is the delete at ``index``, or else the latest. No existing key is changed.
+        """
+        path = f"/v1/lictor/undelete/kv/{key_path(key)}"
+        query = {"recurse": switch(recurse), "deleted-at": None if index is None else str(index)}
+        response = yield from write("GET" if dry_run else "PUT", path, query)
+        return convert(response.value(), Undelete)
 
     @operation
     def rollback_config_entry(

@@ -177,6 +177,26 @@ class KeyChange(Record, frozen=True):
     """A rollback leaves a purged or locked key alone."""
 
 
+class SkippedKey(Record, frozen=True):
+    """A deleted key that an undelete leaves as it is."""
+
+    key: str
+    reason: str
+    """``present``, ``written``, ``deleted-again``, ``excluded``, ``dropped`` or ``purged``."""
+
+
+class Undelete(Record, frozen=True):
+    """What undoing the delete at ``index`` does to the keys that it removed."""
+
+    index: int
+    restored: tuple[str, ...] = ()
+    skipped: tuple[SkippedKey, ...] = ()
+    denied: int = 0
+    """How many keys stay deleted because the token may read but not write them."""
+    incomplete: bool = False
+    """Whether it may have removed other keys, whose names the servers no longer have."""
+
+
 def config_entry(fields: Mapping[str, Any]) -> ConfigEntry:
     """The entry that the agent sent as ``fields``."""
     kind = fields["Kind"]

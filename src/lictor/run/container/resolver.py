@@ -31,7 +31,7 @@ class Resolver:
     """The DNS server of one container or pod.
 
     ``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent. With
-    ``may_forward``, the pod's name server gets the queries that the agent denies to its token.
+    ``may_forward``, the pod's name server gets the queries that the agent does not resolve.
     ``new_socket`` makes a UDP socket in the unit's network.
     """
 
@@ -81,6 +81,8 @@ class Resolver:
             reply, name, kind = request.reply(), str(request.q.qname), QTYPE[request.q.qtype]
             try:
                 found = await self._look_up(name, kind)
+                if self._may_forward and (found["Rcode"] != "NOERROR" or found.get("Unseen")):
+                    return None
             except AgentError as error:
                 if self._may_forward and isinstance(error, PermissionDenied):
                     return None
@@ -114,7 +116,8 @@ class Resolver:
         return str(answers[0].split()[-1]) if answers else ""
 
     async def _explain(self, name: str, kind: str) -> Any:
-        return await self._agent.get("/v1/lictor/dns/explain", {"name": name, "type": kind})
+        query = {"name": name, "type": kind, "diagnose": "false"}
+        return await self._agent.get("/v1/lictor/dns/explain", query)
 
     async def _forward(self, query: bytes, name_server: tuple[str, int]) -> bytes:
         with self._new_socket() as link:

@@ -55,7 +55,7 @@ function overview(changes, kept) {
   const shown = [...deleted, ...overwritten, ...created].slice(0, MAX_SHOWN);
   return [
     deleted.length + overwritten.length > 0 &&
-      notice("warn", names(deleted, "deletes"), names(overwritten, "overwrites")),
+      notice("warn", h("div", { class: "stack" }, names(deleted, "deletes"), names(overwritten, "overwrites"))),
     names(created, "brings back"),
     kept.length > 0 && notice("info", keyList(`It leaves ${count(kept.length, "key")}:`, kept.map(whyKept))),
     changes.length > shown.length && h("p", { class: "muted" }, `The values of the first ${shown.length}:`),
