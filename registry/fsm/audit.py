@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final
 
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.audit import (
     ID_SHOWN,
+    MAX_DESCRIPTION,
     MAX_OBJECTS,
     MAX_TEXT,
     Action,
@@ -32,7 +35,7 @@ TRAFFIC: Final = frozenset(
 """The tables that applications keep changing. A change of any other has a protected record."""
 
 
-def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
+def describe(batch: Iterable[Applied], *, protecting: bool, names_tokens: bool) -> list[Action]:
     """An action for each entry, unless the servers made it themselves and it changed nothing.
 
     Until the log is ``protecting``, they are those of the servers before format version 8.
@@ -59,6 +62,7 @@ def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
         else:
             objects = audit_names.objects(write, applied.changes)
             is_protected = outcome == "changed" and not _is_traffic(applied)
+        former = _former_descriptions(applied.changes) if is_protected and names_tokens else None
         actions.append(
             (
                 applied.index,
@@ -69,9 +73,17 @@ def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
                 objects,
                 outcome,
                 is_protected,
+                former,
             )
         )
     return actions
+
+
+def _former_descriptions(changes: list[Change]) -> dict[str, str] | None:
+    """The descriptions of the first tokens that ``changes`` replaced or deleted, by accessor."""
+    tokens = (old for _, _, old, _, _ in metered(changes) if type(old) is ACLToken)
+    described = islice((token for token in tokens if token.description), MAX_OBJECTS)
+    return {it.accessor_id: it.description[:MAX_DESCRIPTION] for it in described} or None
 
 
 def _is_traffic(applied: Applied) -> bool:
@@ -112,5 +124,5 @@ def _reported(tx: Transaction, event: AuditEvent, *, protecting: bool) -> Action
         objects[1:] = [id_[:ID_SHOWN] for id_ in objects[1:]]
     is_protected = protecting and not event.denied and " /v1/operator/" in operation
     outcome = "denied" if event.denied else "changed"
-    time = tx.state.time
-    return tx.index, time, event.accessor, event.address, operation, objects, outcome, is_protected
+    time, accessor, address = tx.state.time, event.accessor, event.address
+    return tx.index, time, accessor, address, operation, objects, outcome, is_protected, None

@@ -21,6 +21,8 @@ MAX_TEXT: Final = 512
 """Characters of a key or another text in an object's name."""
 MAX_REPORTED: Final = 8192
 """Characters of the names in the record of a request that an agent reports."""
+MAX_DESCRIPTION: Final = 128
+"""Characters of a token's description in a record."""
 MAX_NAME: Final = MAX_TEXT + 64
 _MARK_ROOM: Final = 32
 
@@ -32,8 +34,10 @@ _SECRET_IDS: Final = frozenset({"queries", "sessions"})
 LEFT_OUT: Final = "left-out"
 """The operation of a record whose object is a number of records that were not written."""
 
-Action: TypeAlias = tuple[int, int, str, str, str, list[str], str, bool]
-"""Index, log time, accessor, address, operation, objects, outcome, and whether it is protected."""
+Action: TypeAlias = tuple[int, int, str, str, str, list[str], str, bool, dict[str, str] | None]
+"""Index, log time, accessor, address, operation, objects, outcome, whether it is protected, and the
+former descriptions of tokens.
+"""
 
 OUTCOMES: Final = ("changed", "unchanged", "refused", "denied")
 
@@ -65,6 +69,8 @@ class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False, omit_d
     """The ``Hash`` of the record before."""
     prev_protected: str = ""
     """The ``Hash`` of the last protected record. Those are kept longer than others."""
+    former_descriptions: dict[str, str] | None = None
+    """By accessor ID, the descriptions of tokens before this write changed or deleted them."""
 
 
 class AuditMatch(AuditRecord, frozen=True, kw_only=True, omit_defaults=False):
@@ -73,7 +79,7 @@ class AuditMatch(AuditRecord, frozen=True, kw_only=True, omit_defaults=False):
     hash: str
     """The SHA-256 of the record's line in the log, without this field."""
     token_description: str = ""
-    """The token's current description; empty if it is deleted, or only in another datacenter."""
+    """The token's description, or the last one if it is deleted; empty if that is not known."""
 
 
 class AuditEvent(msgspec.Struct, frozen=True):
@@ -155,6 +161,12 @@ def mentions(objects: Iterable[str], text: str) -> bool:
         if is_open and (text.startswith(prefix) or f"kv/{text}".startswith(prefix)):
             return True
     return False
+
+
+def former_descriptions(line: bytes) -> dict[str, str]:
+    """The ``FormerDescriptions`` of a line. Few lines have any, so the others are not decoded."""
+    has_any = b',"FormerDescriptions":{' in line
+    return (_decode(line).former_descriptions or {}) if has_any else {}
 
 
 def sealed(record: AuditRecord) -> tuple[bytes, str]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache, partial
 from typing import Final
 
 import msgspec
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model.audit import AuditMatch, AuditPage, mentions
+from lictor.registry.model.audit import AuditMatch, AuditPage, former_descriptions, mentions
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.history import ReadAudit, SearchAudit
 from lictor.registry.queries.acl_filter import Caller
@@ -61,7 +62,7 @@ def search_audit(view: View, question: SearchAudit) -> list[AuditMatch]:
 
 def _matches(view: View, question: SearchAudit, lines: list[AuditLine]) -> Iterator[AuditMatch]:
     name, token = question.object.lower(), question.accessor.lower()
-    descriptions = {"": ""}
+    descriptions, former = {"": ""}, cache(partial(_last_descriptions, view))
     for each in metered(lines):
         if not _is_in_range(each, question) or each.index > view.state.index:
             continue
@@ -75,9 +76,20 @@ def _matches(view: View, question: SearchAudit, lines: list[AuditLine]) -> Itera
             continue
         if (description := descriptions.get(record.accessor)) is None:
             known = view.get(view.state.tokens, record.accessor)
-            description = descriptions[record.accessor] = known.description if known else ""
+            description = known.description if known else former().get(record.accessor, "")
+            descriptions[record.accessor] = description
         if record.accessor.lower().startswith(token) or token in description.lower():
             yield msgspec.structs.replace(record, token_description=description)
+
+
+def _last_descriptions(view: View) -> dict[str, str]:
+    """By accessor, the last description that the log has of each changed or deleted token."""
+    found: dict[str, str] = {}
+    for each in metered(view.state.audit.read(0)):
+        if each.is_protected and each.index <= view.state.index:
+            spend(units_of(len(each.line)))
+            found |= former_descriptions(each.line)
+    return found
 
 
 def _is_in_range(line: AuditLine, question: SearchAudit) -> bool:

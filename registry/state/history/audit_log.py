@@ -95,7 +95,8 @@ class AuditLog:
         expiry = self._oldest_time() + max_age
         second, date = self._second
         admitted = self._rate_limit.admitted(actions) if self.protected_hash else actions
-        for index, time, accessor, address, operation, objects, outcome, is_protected in admitted:
+        for action in admitted:
+            index, time, accessor, address, name, objects, outcome, is_protected, former = action
             micros = (time - second) // 1000
             if not 1_000_000 <= micros < 2_000_000:  # as timestamp(), but once in each second
                 second, date = self._second = _second_of(time)
@@ -108,11 +109,12 @@ class AuditLog:
                     when,
                     accessor,
                     address,
-                    operation,
+                    name,
                     objects,
                     outcome,
                     self.hash,
                     self.protected_hash,
+                    former,
                 )
             )
             self._lines.append(AuditLine(seq, index, time, line, is_protected))

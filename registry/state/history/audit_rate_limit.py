@@ -58,7 +58,7 @@ class RateLimit(msgspec.Struct, array_like=True):
                 yield action
 
     def _admits(self, action: Action) -> bool:
-        _, time, accessor, address, _, objects, _, _ = action
+        _, time, accessor, address, _, objects, *_ = action
         senders, key = self.senders, f"{accessor} {address}"
         if not senders:
             self.refilled_at = time
@@ -79,5 +79,5 @@ class RateLimit(msgspec.Struct, array_like=True):
             if each.spent > refill:
                 self.senders[key] = Sender(each.accessor, each.address, each.spent - refill)
             if each.left_out:
-                count = [str(each.left_out)]
-                yield index, time, each.accessor, each.address, LEFT_OUT, count, "unchanged", False
+                accessor, address, count = each.accessor, each.address, [str(each.left_out)]
+                yield index, time, accessor, address, LEFT_OUT, count, "unchanged", False, None

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from support.catalog import SECOND, Log, check, node, service
+from support.catalog import SECOND, Log, check, node, service, token, uid
 from support.simulated_acl import ROOT, policy
 
 from lictor.cli.commands import audit as command_line
@@ -17,9 +17,10 @@ from lictor.process.errors import Failure
 from lictor.registry.fsm.apply import apply
 from lictor.registry.model.audit import AuditEvent, BrokenChain, verify
 from lictor.registry.model.commands import log_entry
-from lictor.registry.model.commands.acl import DeletePolicy
+from lictor.registry.model.commands.acl import DeletePolicy, DeleteToken, SetToken
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.catalog import RegisterEntity, UpdateCoordinates
+from lictor.registry.model.commands.cluster import SetFormat
 from lictor.registry.model.commands.federation import ApplyChanges
 from lictor.registry.model.commands.history import PurgeHistory, RecordAudit, SetRetention
 from lictor.registry.model.commands.kv import DeleteKey, SetKey
@@ -68,6 +69,20 @@ def exported(log, between_pages=lambda: None):
         return SimpleNamespace(decode=lambda kind: msgspec.json.decode(body, type=kind))
 
     return list(command_line._exported(SimpleNamespace(get=get), 0))
+
+
+@pytest.mark.parametrize("batch_size", [1, 6])
+def test_a_deleted_tokens_description_is_recorded_from_format_14_on(batch_size):
+    commands = [SetFormat(13, hold=True), SetToken(token(1, description="before"))]
+    commands += [DeleteToken(uid(1)), SetFormat(14, hold=False)]
+    commands += [SetToken(token(2, description="after")), DeleteToken(uid(2))]
+    entries = [(n, log_entry.encode(Entry(0, TEAM, it))) for n, it in enumerate(commands, 2)]
+    log = audited()
+    for start in range(0, len(entries), batch_size):
+        log.machine.apply(entries[start : start + batch_size])
+    deletes = [each for each in records(log) if each["Operation"] == "acl-token-delete"]
+    assert [each.get("FormerDescriptions") for each in deletes] == [None, {uid(2): "after"}]
+    verify(each.line for each in log.state.audit.read(0))
 
 
 def test_traffic_displaces_no_protected_record():

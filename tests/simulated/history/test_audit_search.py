@@ -46,6 +46,27 @@ async def test_the_whole_log_is_searched_by_object_token_and_time(cluster):
     assert await cluster.status("c", "GET", SEARCH) == 403
 
 
+@with_acls(1)
+async def test_a_deleted_or_expired_token_keeps_its_last_description(cluster):
+    policies = {"Policies": [{"Name": "global-management"}]}
+    deleted = await cluster.manage("PUT", "/v1/acl/token", policies | {"Description": "Draft"})
+    path = f"/v1/acl/token/{deleted['AccessorID']}"
+    await cluster.manage("PUT", path, policies | {"Description": "Deploy bot"})
+    brief = policies | {"Description": "Night job " + "x" * 200, "ExpirationTTL": "1m"}
+    expired = await cluster.manage("PUT", "/v1/acl/token", brief)
+    for token in (deleted, expired):
+        await cluster.request("c", "PUT", "/v1/kv/note", token=token["SecretID"])
+    await cluster.manage("DELETE", path)
+    await asyncio.sleep(120)
+
+    found = await cluster.get("c", f"{SEARCH}?object=kv/note", token=ROOT)
+    assert [each["TokenDescription"] for each in found] == [
+        "Deploy bot",
+        brief["Description"][:128],
+    ]
+    assert await cluster.get("c", f"{SEARCH}?accessor=deploy", token=ROOT) == found[:1]
+
+
 @simulated(1)
 async def test_a_search_with_a_bad_parameter_is_refused(cluster):
     for query in ("since=5", "until=noon", "outcome=x", "before=x", f"object={'x' * 2000}"):
