@@ -105,9 +105,9 @@ def test_a_login_is_checked_with_the_keys_of_a_provider(fresh, api, provider):
     api.put("welcome", "hello")
     fresh.open("login?next=/ui/dc1/kv/teams/pay/welcome/edit")
     for method, bearer in (
-        ("staff", Issuer().token(sub="ada")),
-        ("staff", issuer.token(sub="ada", exp=1)),
-        ("other", issuer.token(sub="ada")),
+        ("staff", Issuer().token(sub="ada", iat=1)),
+        ("staff", issuer.token(sub="ada", iat=1, exp=2)),
+        ("other", issuer.token(sub="ada", iat=1)),
     ):
         fresh.field("Auth method").fill(method)
         fresh.field("Bearer token").fill(bearer)
@@ -115,7 +115,6 @@ def test_a_login_is_checked_with_the_keys_of_a_provider(fresh, api, provider):
             fresh.click("Log in with auth method")
         expect(fresh.main.locator("[aria-disabled]")).to_have_count(0)
         expect(fresh.main.get_by_role("alert")).to_have_text(re.compile(r"^Not logged in\. .*\.$"))
-        print(fresh.main.get_by_role("alert").text_content())
         fresh.lacks("write access")
     fresh.field("Auth method").fill("staff")
     fresh.click("Log in with auth method")

@@ -89,9 +89,9 @@ export function failure(error, needs) {
   }
   if (error.code === "no-leader" || error.code === "no-servers") {
     const advice = [
-      "Start a majority of the servers, and check that they reach each other. See ",
-      link("Servers", to(["servers"])),
-      ".",
+      "Start a majority of the servers, and check that they reach each other. The ",
+      link("doctor", to(["doctor"])),
+      " shows what this agent sees of them.",
     ];
     return state("The cluster has no leader", advice);
   }

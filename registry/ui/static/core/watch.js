@@ -26,7 +26,7 @@ const recent = new Map();
 writes.addEventListener("write", () => recent.clear());
 
 /**
- * Ends when all that was read is in doubt: the agent was silent, a leader is back, or the token is another.
+ * Ends when all that was read is in doubt: the agent or its leader went or came back, or the token is another.
  * That ends pauses and blocking queries. Other reads go on, or a slow agent would never finish one.
  */
 let epoch = new AbortController();
@@ -41,7 +41,7 @@ function readAgain() {
 
 session.addEventListener("change", readAgain);
 contact.addEventListener("change", () => {
-  const isNews = ["lost", "unconfirmed"].includes(contact.state) || ["lost", "no-leader"].includes(lastState);
+  const isNews = lastState !== "unconfirmed" || contact.state !== "current"; // that epoch has just begun
   lastState = contact.state;
   if (isNews) readAgain();
 });
@@ -161,7 +161,9 @@ export async function watch(source, signal, onValue, onError) {
         if (error instanceof APIError) fail(error);
         else if (late.aborted) reportSilence();
         else throw error;
-        wait = Math.min(2 ** failures++, MAX_RETRY);
+        // Each such read holds a connection until the agent gives up, and the leader's return ends the pause.
+        const needsLeader = contact.state === "no-leader" && error instanceof APIError && error.code === "no-leader";
+        wait = needsLeader ? TIMEOUT : Math.min(2 ** failures++, MAX_RETRY);
       }
     }
     await pause(wait, signal, doubted);

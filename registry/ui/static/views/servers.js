@@ -37,7 +37,7 @@ function faults({ Servers, FailureTolerance }) {
   const voters = all.filter((server) => server.Status !== "non-voter");
   const healthy = voters.filter((server) => server.Healthy).length;
   const hasQuorum = healthy > voters.length / 2;
-  const margin = FailureTolerance ? "" : " They stop if another one fails.";
+  const margin = FailureTolerance ? "" : " Writes stop if another voter fails.";
   const share = `${healthy} of ${count(voters.length, "voter")} ${healthy === 1 ? "is" : "are"} healthy.`;
   const since = (/** @type {Server} */ server) =>
     hasAnswered(server)
