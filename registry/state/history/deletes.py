@@ -12,6 +12,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
+import msgspec
+
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.history import SkipReason
 from lictor.registry.model.records import KVEntry
@@ -34,7 +36,7 @@ class Selection(NamedTuple):
         return key.startswith(self.key) if self.recurse else key == self.key
 
 
-class Delete(NamedTuple):
+class Delete(msgspec.Struct, frozen=True):
     """The log entries of one delete."""
 
     after: int

@@ -15,7 +15,9 @@ from support.simulated_cluster import simulated
 from lictor.registry.fsm import chunking
 from lictor.registry.http.api.history import undelete as route
 from lictor.registry.model.commands.cluster import ReapTombstones
+from lictor.registry.model.commands.kv import DeleteTree
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
+from lictor.registry.model.format_version import for_version
 
 UNDELETE, HISTORY = "/v1/lictor/undelete/kv", "/v1/lictor/history"
 EXCLUDING = {"history.exclude": ["app/vault/", "app/vault/deep/"]}
@@ -124,6 +126,7 @@ async def test_keys_that_are_written_during_the_undo_keep_their_values(cluster, 
     assert stored(cluster) == {key: b"busy" if key in keys[seed::2] else b"old" for key in keys}
     assert sorted([*done["Restored"], *reasons(done)]) == keys
     assert set(reasons(done).values()) == {"written"}
+    assert len(done["Skipped"]) > 3, "the writer must overtake the plan"
 
 
 @simulated(1, **EXCLUDING)
@@ -243,6 +246,20 @@ async def test_split_deletes_stay_apart_in_pages_and_after_a_snapshot(cluster):
     assert page == ""
     await cluster.call("s0", "PUT", f"{UNDELETE}/?recurse&deleted-at={rows[1]['Index']}")
     assert sorted(stored(cluster)) == folders[rows[1]["Prefix"][0]]
+
+
+@pytest.mark.usefixtures("small_steps")
+@simulated(1)
+async def test_a_split_delete_in_the_last_format_is_undone_step_by_step(cluster):
+    keys = [f"a/{number}" for number in range(9)]
+    await fill(cluster, *keys)
+    for step in chunking.steps(state_of(cluster), DeleteTree("a/")):
+        await cluster.apply(for_version(step, 13))
+    rows = await deletes(cluster)
+    assert [row["Count"] for row in rows] == [1, 4, 4]
+    for row in rows:
+        await cluster.call("s0", "PUT", f"{UNDELETE}/?recurse&deleted-at={row['Index']}")
+    assert sorted(stored(cluster)) == keys
 
 
 @with_acls(1)

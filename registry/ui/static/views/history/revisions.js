@@ -4,7 +4,7 @@ import { badge, time } from "../../components/badges.js";
 import { diff } from "../../components/diff.js";
 import { live, once } from "../../components/live.js";
 import { button, linkButton } from "../../components/page.js";
-import { empty, writeFailure } from "../../components/states.js";
+import { state, writeFailure } from "../../components/states.js";
 import { mayAccess } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
 import { here, param } from "../../core/location.js";
@@ -56,7 +56,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
 
   /** @type {(all: Revision[], writable: boolean) => Child} */
   function list(all, writable) {
-    if (!all.length) return empty("No history", "It does not exist now, and the history has no change of it.");
+    if (!all.length) return state("No history", "It does not exist now, and the history has no change of it.");
     const item = (/** @type {Revision} */ revision, /** @type {number} */ position) => {
       const { Action, Index, Time, Accessor, Purged } = revision;
       const previous = all[position + 1];
@@ -71,7 +71,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
             "span",
             { class: "cluster wide" },
             h("span", {}, badge(Action, TONES[Action]), " ", h("strong", {}, `Index ${Index}`)),
-            h("span", { class: "muted" }, Time ? time(Time) : "before the history begins"),
+            h("span", { class: "muted" }, Time ? time(Time) : "this write is not in the history"),
             Accessor && h("span", { class: "muted" }, "by ", tokenName(Accessor)),
           ),
           position === 0 ? badge("current") : writable && !Purged && button("Roll back to this", ask, "small"),
