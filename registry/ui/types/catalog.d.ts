@@ -79,3 +79,20 @@ interface Maintenance {
   EndsAt: string;
   AbsentSince: string;
 }
+
+/** A service of an ingress or a terminating gateway. */
+interface GatewayLink {
+  Service: { Name: string };
+  Port?: number;
+  Protocol?: string;
+  Hosts?: string[] | null;
+}
+
+/** An `http-route` or a `tcp-route`. */
+interface GatewayRoute {
+  Kind: string;
+  Name: string;
+  Parents?: { Name: string }[] | null;
+  Rules?: { Services?: { Name: string }[] | null }[] | null;
+  Services?: { Name: string }[] | null;
+}

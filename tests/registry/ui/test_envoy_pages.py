@@ -28,6 +28,12 @@ pytestmark = [
 
 GATEWAYS = {"door": "ingress", "exit": "terminating", "front": "api"}
 TABS = ("Traffic", "Instances", "Topology", "Tap", "Routing", "Intentions", "DNS", "Timeline")
+BACKENDS = {
+    ("door", "Routing"): r"^apihttp port \d+",
+    ("front", "Routing"): "^billinghttp-route/shop",
+    **{("exit", name): r"^billing[\d.]+/s[5-7]\d" for name in ("Traffic", "Topology", "Routing")},
+}
+"""The tabs that list the services behind a gateway."""
 MAX_ROUNDS = 5000
 
 
@@ -162,22 +168,28 @@ def figure(tab, name):
 @pytest.mark.parametrize(
     ("service", "success", "neighbours", "request_"),
     [
-        ("api", "100%", ("web", "job", "door"), "GET /"),
-        ("cart", "100%", ("web",), "/shop.Cart/Get"),
-        ("billing", "6[3-9]|70", ("web", "front"), "GET /broken"),
-        ("door", "100%", ("api", "canary"), "GET /"),
-        ("front", "4[5-9]|5[0-5]", ("billing",), "GET /broken"),
+        ("api", r"100%|9\d", ("web", "job", "door"), "GET /"),
+        ("cart", r"100%|9\d", ("web",), "/shop.Cart/Get"),
+        ("billing", r"[5-7]\d", ("web", "front"), "GET /broken"),
+        ("door", r"100%|9\d", ("api", "canary"), "GET /"),
+        ("front", r"[45]\d", ("billing",), "GET /broken"),
         ("exit", None, (), "GET /broken"),
     ],
+    ids=["envoy", "grpc", "external", "ingress", "api-gateway", "terminating"],
 )
 def test_every_tab_shows_what_the_proxies_do(tab, service, success, neighbours, request_):
+    """The success has a margin for the calls that failed while the proxies started."""
     tab.go(f"services/{service}/traffic")
     if success:
         expect(figure(tab, "Success")).to_have_text(re.compile(f"^({success})"))
     for name in TABS:
         tab.main.get_by_label("Sections").get_by_role("link", name=name).click()
         expect(tab.main.locator(".tabs [aria-current]")).to_have_text(name)
-        if name in {"Traffic", "Topology"}:
+        if (service, name) in BACKENDS:
+            expect(tab.main.locator("tbody tr")).to_have_text([re.compile(BACKENDS[service, name])])
+        elif name == "Routing":
+            expect(tab.main.locator(".node.good")).to_have_count(2 if service == "api" else 1)
+        elif name in {"Traffic", "Topology"}:
             for neighbour in neighbours:
                 expect(tab.main.locator(".diagram .node", has_text=neighbour)).to_have_count(1)
         elif name == "Instances":

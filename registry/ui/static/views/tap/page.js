@@ -138,8 +138,9 @@ function results(service, { rows, received, hasFailure, instances, last, problem
   const shown = rows.filter((each) => matches(filters, each));
   const attached = instances.filter((each) => each.State === "attached").length;
   const total = count(instances.length + (last.Omitted ?? 0), "instance");
+  const progress = instances.length ? `Attached to ${attached} of ${total}.` : "Starting.";
   const summary = [
-    isRunning ? `Attached to ${attached} of ${total}.` : "Stopped.",
+    isRunning ? progress : "Stopped.",
     `${count(received, "request")} received, ${number(last.Dropped ?? 0)} dropped.`,
     received > MAX_ROWS ? `The table keeps the newest ${MAX_ROWS}.` : "",
     shown.length < rows.length ? `The filters hide ${number(rows.length - shown.length)}.` : "",

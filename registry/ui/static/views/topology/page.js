@@ -82,7 +82,12 @@ function content({ Edges, Protocols, Window, Truncated }, look, focus) {
   if (!scope.length) {
     const advice =
       "Proxies report the requests and connections that they carry. Start the sidecars, and send a request through them.";
-    return empty(`No traffic in the last ${Window} seconds`, advice, "lictor connect proxy -sidecar-for=web");
+    const forwarded = focus && " A call that is sent on to another service counts for that service.";
+    return empty(
+      `No traffic in the last ${Window} seconds`,
+      [advice, forwarded],
+      "lictor connect proxy -sidecar-for=web",
+    );
   }
   const statusOf = (/** @type {Edge} */ edge) => (toneOf(edge) === "plain" ? "healthy" : "problems");
   const found = new Set(matching(servicesOf(scope), (name) => [name]));
