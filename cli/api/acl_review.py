@@ -1,4 +1,4 @@
-"""Asks the agent for a dry run of ACL writes, and makes a write that its remarks allow."""
+"""Asks the agent for a dry run of ACL writes, and prints its warnings before a write."""
 
 from __future__ import annotations
 
@@ -59,17 +59,16 @@ def remarks_on(agent: HTTPClient, writes: Sequence[ACLWrite]) -> Sequence[Remark
         raise
 
 
-def show_remarks(remarks: Sequence[Remark]) -> None:
-    """Print ``remarks``; raise Failure for a refusal. No ACL write needs the user's consent."""
-    enforce(remarks, consent_flag="", has_consent=True)
+def show_warnings(remarks: Sequence[Remark]) -> None:
+    """Print all but the refusals. No ACL write needs the user's consent."""
+    warnings = [remark for remark in remarks if remark.level != "refusal"]
+    enforce(warnings, consent_flag="", has_consent=True)
 
 
 def reviewed_write(agent: HTTPClient, write: ACLWrite) -> Response:
-    """Print the remarks on ``write``, and make it.
+    """Print the warnings on ``write``, and make it. Raises AgentError.
 
-    Raises:
-        Failure: the servers would refuse it.
-        AgentError: a request failed.
+    A refusal is left to the write. Its error has the same text, and the status that scripts expect.
     """
-    show_remarks(remarks_on(agent, [write]))
+    show_warnings(remarks_on(agent, [write]))
     return write.send(agent)

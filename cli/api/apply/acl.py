@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from lictor.cli.api.acl_review import ACLWrite, remarks_on, show_remarks
+from lictor.cli.api.acl_review import ACLWrite, remarks_on, show_warnings
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
@@ -62,7 +62,7 @@ def problems_of(
         yield WriteProblem(id=change.id, error="the token lacks acl:write", denied=True)
     with error_prefix("Error checking the policies and roles"):
         remarks = remarks_on(agent, [_write_of(change, change.old) for change in changes])
-    show_remarks([_with_item(remark) for remark in remarks if remark.level != "refusal"])
+    show_warnings([_with_item(remark) for remark in remarks])
     for remark in remarks:
         if remark.level == "refusal":
             yield WriteProblem(id=remark.item, error=remark.text)

@@ -315,12 +315,10 @@ def test_bind_vars_and_previews_send_their_variables(lictor, agent):
 
 
 @pytest.mark.parametrize("kind", ["token", "policy", "role", "auth-method", "binding-rule"])
-@pytest.mark.parametrize(("level", "code"), [("warning", 0), ("refusal", 1)])
-def test_a_deletion_shows_the_remarks_of_its_dry_run(lictor, agent, kind, level, code):
+def test_a_deletion_shows_the_warnings_of_its_dry_run(lictor, agent, kind):
+    remarks = {"Remarks": [{"Level": "warning", "Text": "mind this"}]}
     deletion = f"DELETE /v1/acl/{kind}/{ACCESSOR}"
-    remarks = {"Remarks": [{"Level": level, "Text": "mind this"}]}
     agent.answers |= {"POST /v1/lictor/acl/dry-run": remarks, deletion: True}
     flag = "-name" if kind == "auth-method" else "-id"
     outcome = lictor("acl", kind, "delete", f"{flag}={ACCESSOR}")
-    assert (outcome.code, outcome.stderr) == (code, Mentions("mind this"))
-    assert (deletion in agent.requests) == (code == 0)
+    assert (outcome.code, outcome.stderr) == (0, Mentions("mind this"))
