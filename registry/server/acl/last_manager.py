@@ -45,8 +45,16 @@ from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State, Transaction
 
 GUARDED: Final[frozenset[type[Command]]] = frozenset(
-    {SetToken, DeleteToken, SetPolicy, DeletePolicy, SetRole, DeleteRole}
-    | {DeleteAuthMethod, RemoveHost}
+    (
+        SetToken,
+        DeleteToken,
+        SetPolicy,
+        DeletePolicy,
+        SetRole,
+        DeleteRole,
+        DeleteAuthMethod,
+        RemoveHost,
+    )
 )
 """The commands with which a user can take ``acl:write`` from a token."""
 

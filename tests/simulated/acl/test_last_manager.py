@@ -12,6 +12,8 @@ from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import CALLER, simulated
 
 from lictor.registry.model.commands.acl import DeleteToken
+from lictor.registry.model.operator.tokens import TryACLWrites
+from lictor.registry.rpc import versions
 
 MANAGES = {"Policies": [{"Name": "global-management"}]}
 WRITES_ACLS = 'acl = "write"'
@@ -188,6 +190,15 @@ async def test_a_reader_may_try_only_policies_and_roles(cluster):
     ):
         body = {"Writes": [{"Kind": kind, "Body": {"Name": "x"}}]}
         assert await cluster.status("c", "POST", DRY_RUN, body, token=secret) == expected
+
+
+@with_acls(1)
+async def test_servers_without_a_dry_run_get_a_note(cluster, monkeypatch):
+    monkeypatch.setattr(
+        "lictor.registry.rpc.connection.is_known",
+        lambda call, _: versions.is_known(call, TryACLWrites.since_rpc - 1),
+    )
+    assert await remarks(cluster, "role", "", {"Name": "r"}) == [Mentions("note ... older")]
 
 
 @pytest.mark.parametrize("replicates_tokens", [False, True])
