@@ -16,6 +16,11 @@ from support.ui_site import ROOT, TEAM, log_in, look_at
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
 EXACT = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d")
+COUNT_REQUESTS = """() => {
+  const original = fetch;
+  window.sent = 0;
+  window.fetch = (...request) => (window.sent++, original(...request));
+}"""
 SET_HIDDEN = """(value) => {
   Object.defineProperty(document, "hidden", { value, configurable: true });
   document.dispatchEvent(new Event("visibilitychange"));
@@ -68,8 +73,8 @@ def test_a_tab_follows_the_logins_of_another_and_the_end_of_its_token(fresh, bro
     fresh.go("kv/teams/pay/note/edit")
     expect(account).to_have_text("Brief")
     api("DELETE", f"acl/token/{token['AccessorID']}")
-    expect(account).to_contain_text("deleted")
-    fresh.shows("Token not found")
+    expect(account).to_have_text("Token not found")
+    fresh.shows("Token not found", "Read-only")
     look_at(fresh, "deleted-token")
 
 
@@ -153,9 +158,11 @@ def test_times_age_and_a_sleep_is_not_blamed_on_the_agent(fresh, api):
 
     page.evaluate(SET_HIDDEN, True)
     page.clock.fast_forward("02:00:00")
-    sent = len(fresh.requests)
+    page.wait_for_timeout(1000)  # a heartbeat may still be under way
+    page.clock.fast_forward("01:00")
+    page.evaluate(COUNT_REQUESTS)
     page.clock.run_for(30_000)
-    assert len(fresh.requests) == sent
+    assert page.evaluate("sent") == 0
     assert page.evaluate(SET_HIDDEN, False) == ["stale", ""]
     expect(page.locator(".stale")).to_have_count(0)
     fresh.shows("2 hours ago")

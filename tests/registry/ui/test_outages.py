@@ -198,7 +198,7 @@ def test_servers_stop_one_by_one_and_an_operator_still_logs_in(cluster, visit):
     assert tab.page.evaluate(GREEN) == 0
     expect(tab.page.get_by_title("Your token")).to_contain_text("Initial Management Token")
 
-    for secret, name in ((UNUSED, "On call"), (RECOVERY, "recovery token")):
+    for secret, name in ((UNUSED, "On call"), (RECOVERY, "Recovery token")):
         tab.page.get_by_title("Your token").click()
         tab.lacks("deleted")
         tab.click("Log out")

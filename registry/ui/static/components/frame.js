@@ -144,8 +144,8 @@ function outage() {
 
 const ACCOUNTS = {
   none: "Log in",
-  recovery: "Agent recovery token",
-  missing: "Token deleted or expired",
+  recovery: "Recovery token",
+  missing: "Token not found",
   cached: "Token not confirmed",
   refused: "Token not confirmed",
   pending: "…",

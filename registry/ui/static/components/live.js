@@ -111,9 +111,15 @@ export function once(signal, needs, build) {
 export function ifWritable(signal, [resource, name], ...actions) {
   const element = h("span", { class: "cluster" });
   const note = h("span", { class: "badge plain" }, `Read-only: needs ${resource}:write`);
-  mayAccess("write", resource, name, signal).then(
-    (allowed) => replace(element, allowed ? actions : note),
-    () => replace(element, actions), // unknown, so the write itself decides
-  );
+  /** @type {boolean | undefined} */
+  let offered;
+  async function check() {
+    // If the permission is unknown for another reason than the token, the write itself decides.
+    const allowed = await mayAccess("write", resource, name, signal).catch((error) => !error.isTokenMissing);
+    if (allowed !== offered) replace(element, allowed ? actions : note);
+    offered = allowed;
+  }
+  identity.addEventListener("change", check, { signal });
+  check();
   return element;
 }
