@@ -20,7 +20,7 @@ from lictor.registry.model.questions.history import (
     ReadChanges,
     ReadKeyCoverage,
 )
-from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.kv import ListKeys, ListLocks, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
 from lictor.registry.model.questions.txn import FindClaims, ReadOperations
 from lictor.registry.model.questions.wrappers import plain_question
@@ -36,6 +36,7 @@ OPERATOR_GRANT: Final = Grant("closed migration", 'operator = "read"')
 _KEY_READS: Final = (
     ReadKey,
     ListKeys,
+    ListLocks,
     NameKeys,
     SearchKeys,
     ListKeyEvents,

@@ -520,7 +520,7 @@ class Loader[StoreT: Store]:
         if unknown := {each[0] for commit in stored for each in commit.versions} - decoders.keys():
             message = f"the snapshot has a history of {min(unknown)!r}, which this version lacks"
             raise ValueError(message)
-        commits = []
+        commits: list[Commit] = []
         for commit in stored:
             versions = [
                 Version(

@@ -276,6 +276,7 @@ JSON_FIELDS = {
     "POST /v1/discovery-chain/{service}": "OverrideProtocol",
     "POST /v1/internal/acl/authorize": "[Segment",
     "PUT /v1/internal/service-virtual-ip": "ServiceName",
+    "POST /v1/lictor/acl/dry-run": "Writes",
     "POST /v1/lictor/apply/claims": "Inventory",
     "POST /v1/lictor/apply/dry-run": "Delete",
     "POST /v1/lictor/federation/plan": "Keep",

@@ -85,7 +85,8 @@ def story(capfdbinary, monkeypatch, tmp_path):
         stdout, stderr = capfdbinary.readouterr()
         if words[:2] == ["config", "write"]:  # Consul does not say what a data plane lacks
             stderr = re.sub(rb"Warning: .*( has no effect with | --drain-time-s).*\n", b"", stderr)
-        stderr = re.sub(rb"(Warning: the update removed|Note: the token keeps) .*\n", b"", stderr)
+        if words[:1] == ["acl"]:  # Consul has no dry run
+            stderr = re.sub(rb"(Warning:|Note: the token keeps) .*\n", b"", stderr)
         return Outcome(code, masked(stdout), verdict(stderr))
 
     def play(text, elsewhere=None):

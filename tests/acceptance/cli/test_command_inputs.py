@@ -283,10 +283,12 @@ CANNED = {
     },
     "/v1/lictor/intentions/suggest": {"Entries": [], "Notes": [], "Risks": []},
     "/v1/lictor/intentions/plan": {
-        "Judged": 1,
+        "Index": 1, "Judged": 1,
         "Changes": [
             {"Effect": "opens", "Source": "a", "Destination": "b", "Count": 1, "LastSeen": 1}
-            | {"Before": [{"Reason": "r"}], "After": [{"Reason": "r"}], "Path": "/"}
+            | {"Protocol": "http", "Path": "/", "FirstSeen": 1}
+            | {"Before": [{"Allowed": False, "Reason": "r", "Precedence": 0}]}
+            | {"After": [{"Allowed": True, "Reason": "r", "Precedence": 9}]}
         ],
     },
 }  # fmt: skip

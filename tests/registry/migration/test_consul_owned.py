@@ -39,7 +39,7 @@ REFUSED = """
 ALLOWED = """
     ListPeers ReadHealth ReadState RemovePeer ExpelHost ExpelVoter TransferLeader ListKeyrings
     ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
-    AdmitServer ReadTap CloseTap FeedTaps ReadFormat ChangeFormat CheckRestore
+    AdmitServer ReadTap CloseTap FeedTaps ReadFormat ChangeFormat CheckRestore TryACLWrites
     PlanJoin ReadServers ReadCallers ReadQuota ReportAgent ListAgents ReportProxy ListProxies
     ReadTrafficRows ReadServiceTraffic ReadTrafficHistory ReadPathTraffic
     ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts

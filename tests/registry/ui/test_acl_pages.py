@@ -159,7 +159,8 @@ def test_a_policy_is_created_edited_and_deleted(tab, demo):
     tab.field("Rules").fill('key_prefix "c/" { policy = "read" }')
     tab.click("Save")
     expect(tab.main.locator("del")).to_contain_text('"b/"')
-    tab.click("Save")
+    tab.click("Replace the stored version")
+    tab.confirm("Save anyway")
     tab.at("deploy")
     assert '"c/"' in demo.get("acl/policy/name/deploy")["Rules"]
     tab.click("Delete")
@@ -179,6 +180,7 @@ def test_a_role_is_created_edited_and_deleted(tab, demo):
     tab.field("reads").uncheck()
     tab.field("Service identities").fill("web api:dc1,dc2")
     tab.click("Save")
+    tab.confirm("Save anyway")
     tab.shows("service: api")
     role = demo.get("acl/role/name/oncall")
     assert not role.get("Policies")

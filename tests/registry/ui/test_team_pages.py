@@ -455,7 +455,7 @@ def test_a_revision_older_than_the_history_is_restored_below_a_content_path(cont
             log_in(tab, TEAM)
             wait_for("the history's start to pass the write", is_outlived, interval=0.2)
             api.put("pool", "0")  # no later write ages this change out
-            tab.shows("before the history begins")
+            tab.shows("this write is not in the history")
             tab.click("Roll back to this")
             tab.confirm("Roll back")
             tab.shows("Modify index")

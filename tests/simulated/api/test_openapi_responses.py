@@ -81,6 +81,7 @@ READS = [
     ("GET /v1/connect/intentions/match", "?by=destination&name=db&name=no", None),
     ("GET /v1/lictor/intentions/explain", "?source=web&destination=api&header=a:b", None),
     ("POST /v1/lictor/intentions/plan", "", DENY),
+    ("POST /v1/lictor/acl/dry-run", "", {"Writes": [{"Kind": "role", "Body": {"Name": "e"}}]}),
     ("POST /v1/lictor/apply/dry-run", "", {"Entries": [DENY], "Keys": [{"Key": " a"}]}),
     ("GET /v1/lictor/dns/explain", "?name=db.service.consul", None),
     ("POST /v1/lictor/kv/yaml/{key}", "app", {"a": 1}),

@@ -386,7 +386,9 @@ REASONS = {
         ReadTopology /v1/internal/ui/service-topology/{service} /v1/lictor/intentions/plan
         /v1/lictor/intentions/suggest
     """,
-    "tries a set of writes on a copy of their tables": "TryWrites /v1/lictor/apply/dry-run",
+    "tries a set of writes on a copy of their tables": """
+        TryWrites /v1/lictor/apply/dry-run /v1/lictor/acl/dry-run
+    """,
     "saves, replaces or goes through the whole state": """
         BeginRestore StageRestore CompleteRestore AbandonRestore ReapTombstones SetRetention
         NarrowWildcards
