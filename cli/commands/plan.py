@@ -24,7 +24,6 @@ from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text, wants_json
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.intentions.plan import Plan
 from lictor.connect.intentions.plan_text import plan_lines
 from lictor.plurals import counted
 from lictor.process.errors import Failure
@@ -110,7 +109,7 @@ def plan(
     found.require_valid(with_permissions=not found.is_read_only)
     if found.is_read_only and found.changes:
         _warn("this token may write nothing of the plan, so apply needs another")
-    calls = plan_lines(msgspec.convert(found.traffic, Plan)) if found.traffic else []
+    calls = plan_lines(found.traffic) if found.traffic else []
     in_output = (*calls, *(end.summary for end in found.dead_ends))
     _enforce([it for it in found.remarks if not it.text.endswith(in_output)], has_consent=True)
     if out:
@@ -128,7 +127,7 @@ def plan(
             "LeftToOthers": found.decision.left,
             "MayBeOthers": found.decision.doubted,
             "Inventory": found.stored.name,
-            "Traffic": found.traffic,
+            "Traffic": msgspec.to_builtins(found.traffic),
             "DeadEnds": msgspec.to_builtins(found.dead_ends),
         }
         echo_data(to_json(result))

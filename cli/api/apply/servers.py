@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -14,6 +14,7 @@ from lictor.cli.api.entry_review import DRY_RUN, OLD_AGENT
 from lictor.cli.api.federation import CLAIMS, Claims, probe_federation, read_federation
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.intentions.plan import Plan
 from lictor.process.errors import Failure, error_prefix
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.validation import kind_of, read_entry
@@ -44,7 +45,7 @@ class Preview(DryRun, frozen=True, kw_only=True):
     max_txn_bytes: int = input_limits.TXN_BODY.maximum
     remarks: tuple[Remark, ...] | None = None
     dead_ends: tuple[NewDeadEnd, ...] = ()
-    traffic: dict[str, Any] | None = None
+    traffic: Plan | None = None
 
 
 class Servers:

@@ -331,3 +331,15 @@ async def test_a_deny_does_not_depend_on_its_dry_run(cluster, lictor, answer):
     code, text = await lictor(cluster, "intention", "create", "-deny", "web", "db", through=failing)
     assert (code, "Warning" in text) == (0, answer != (404, b""))
     assert not await allowed(cluster, "web", "db")
+
+
+@simulated(1, **MESH)
+async def test_a_plan_has_old_flows_too_and_names_each_pair_once(cluster, lictor, file):
+    now = int(cluster.world.host("s0").runtime.clock.wall())
+    await seen(cluster, ("web", "db"), FirstSeen=now, LastSeen=now)
+    await asyncio.sleep(2 * 3600)
+    draft = file(entry("db", {"web": "deny"}))
+    code, text = await lictor(cluster, "plan", draft)
+    assert (code, text.count("breaks: web => db")) == (2, 1)
+    code, text = await lictor(cluster, "apply", draft)
+    assert (code, "breaks" in text) == (0, False)
