@@ -187,7 +187,8 @@ def test_servers_stop_one_by_one_and_an_operator_still_logs_in(cluster, visit):
 
     first.kill()
     tab.shows("Writes still work", f"{first.name} became unhealthy just now")
-    row = tab.main.get_by_role("table", name="servers").locator("tr", has_text=first.name)
+    stopped = tab.page.get_by_role("link", name=first.name, exact=True)
+    row = tab.main.get_by_role("table", name="servers").locator("tr", has=stopped)
     expect(row.locator("[data-label=Lag]")).to_have_text(re.compile(r"^\d entr"))
     expect(row.locator("[data-label='Last contact']")).to_have_text(re.compile(r"^[\d.]+s$"))
     look_at(tab, "stopped-follower")
