@@ -378,7 +378,7 @@ def test_intentions_are_rolled_back_as_a_config_entry(tab, demo):
     tab.open("config/service-intentions/mail")
     tab.click("History")
     tab.click("Roll back to this")
-    expect(tab.dialog).to_contain_text("nothing known breaks")
+    expect(tab.dialog).to_contain_text("no recent traffic")
     expect(tab.dialog.locator("ins").first).to_contain_text("allow")
     tab.confirm("Roll back")
     tab.shows("modify index")

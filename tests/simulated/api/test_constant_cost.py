@@ -20,6 +20,7 @@ from support.simulated_acl import ROOT, form_with_acls
 from support.simulated_cluster import simulate
 from support.work_counts import count_visits, counted_work
 
+from lictor.registry.client.subscriptions import IDLE_TIMEOUT
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.queries.declarations import QUERIES
 from lictor.registry.state.declarations import COMMANDS
@@ -113,6 +114,7 @@ class Sampler:
 
     async def measure(self, only=None):
         """The work of each sample, by its name and its number among those of that name."""
+        await asyncio.sleep(2 * IDLE_TIMEOUT)  # ends the subscriptions that the last round started
         count_visits(self._state)
         costs, seen = {}, Counter()
         for name, action in self.samples():

@@ -1,6 +1,5 @@
 /** Forms and dialogs. Each shows the command that would make the same change. */
 
-import { writes } from "../core/api.js";
 import { h, patch, replace } from "../core/dom.js";
 import { truncate } from "../core/format.js";
 import { navigation } from "../core/location.js";
@@ -244,12 +243,3 @@ export function toast(text) {
   document.querySelector(".toasts")?.append(element);
   setTimeout(() => element.remove(), 4000);
 }
-
-// The agent's warnings about a write stay until they are dismissed, or others replace them.
-writes.addEventListener("warnings", (event) => {
-  const texts = /** @type {CustomEvent<string[]>} */ (event).detail;
-  const dismiss = () => document.querySelector(".write-warnings")?.remove();
-  const content = [texts.map((text) => h("p", {}, `Warning: ${text}`)), button("Dismiss", dismiss)];
-  dismiss();
-  document.querySelector(".toasts")?.prepend(h("div", { class: "card stack write-warnings" }, content));
-});

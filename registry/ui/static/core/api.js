@@ -44,7 +44,7 @@ export class APIError extends Error {
   }
 }
 
-/** Dispatches `write` after each request that may have changed something, and `warnings` if the agent has any. */
+/** Dispatches `write` after each request that may have changed something. */
 export const writes = new EventTarget();
 
 /**
@@ -80,7 +80,6 @@ function notTheAPI({ status }) {
  * @property {unknown} [body] Bytes, or a value to send as JSON.
  * @property {AbortSignal} [signal]
  * @property {string} [secret] Another token than the user's.
- * @property {boolean} [reviewed] The user has just seen this write's dry run, so its warnings are not shown again.
  * @property {(response: Response) => Promise<string>} [consume] Reads the body of a successful response.
  */
 
@@ -111,7 +110,7 @@ export async function send(method, path, options = {}) {
  * @param {Options} options
  * @param {AbortSignal} silent Ends when the agent has been silent for too long.
  */
-async function exchange(method, path, { query, body, signal, consume, reviewed, secret = token() }, silent) {
+async function exchange(method, path, { query, body, signal, consume, secret = token() }, silent) {
   if (!/^[ -~]*$/.test(secret)) throw new APIError(400, "A token consists of printable ASCII characters.");
   let response;
   let text;
@@ -133,8 +132,6 @@ async function exchange(method, path, { query, body, signal, consume, reviewed, 
   if (isPage(response)) throw notTheAPI(response);
   const code = response.headers.get("X-Lictor-Error") ?? "";
   if (!response.ok) throw new APIError(response.status, text.trim() || response.statusText, code);
-  const warnings = response.headers.get("X-Lictor-Warnings");
-  if (warnings && !reviewed) writes.dispatchEvent(new CustomEvent("warnings", { detail: JSON.parse(warnings) }));
   const isFiltered = response.headers.get("X-Consul-Results-Filtered-By-Acls") === "true";
   return { text, index: response.headers.get("X-Consul-Index") ?? "", isFiltered };
 }

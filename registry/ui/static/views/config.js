@@ -74,13 +74,12 @@ function settingsOf({ Kind, Name, CreateIndex, ModifyIndex, ...rest }) {
 }
 
 /**
- * Write `entry`, whose dry run the user has seen, if it is still at `index`, which is 0 for a new one.
+ * Write `entry` if it is still at `index`, which is 0 for a new one.
  * @param {ConfigEntry} entry
  * @param {number} index
  * @returns {Promise<boolean>}
  */
-export const writeEntry = (entry, index) =>
-  request("PUT", "config", { query: { cas: index }, body: entry, reviewed: true });
+export const writeEntry = (entry, index) => request("PUT", "config", { query: { cas: index }, body: entry });
 
 /** @type {(entry: ConfigEntry, index: number, flags?: Query) => string} */
 export const writeCommand = (entry, index, flags) =>
@@ -92,7 +91,7 @@ export const writeCommand = (entry, index, flags) =>
  * @returns {Promise<boolean>}
  */
 export const deleteEntry = (entry) =>
-  request("DELETE", `config/${entry.Kind}/${entry.Name}`, { query: { cas: entry.ModifyIndex }, reviewed: true });
+  request("DELETE", `config/${entry.Kind}/${entry.Name}`, { query: { cas: entry.ModifyIndex } });
 
 /** @type {View} */
 export function configList(signal) {

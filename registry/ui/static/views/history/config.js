@@ -40,7 +40,7 @@ async function rollBack(signal, kind, name, index) {
     action: "Roll back",
     async submit() {
       const query = { to: index, cas: current?.ModifyIndex ?? 0 };
-      if (!(await request("PUT", `lictor/rollback/config/${kind}/${name}`, { query, reviewed: true }))) {
+      if (!(await request("PUT", `lictor/rollback/config/${kind}/${name}`, { query }))) {
         const stored = await read(source); // an earlier attempt may have been applied although it failed
         if ((stored && asText(stored)) !== then) {
           throw new Error("Not rolled back: the entry has changed since this was shown. Close this and look again.");
