@@ -366,6 +366,7 @@ LIST_THE_KINDS_OF_ROUTE = {
     "connect/discovery/gateway_entries.py",  # their structs
     "connect/xds/gateways/api.py",  # Envoy's resources for each
     "registry/config_entries/api_gateway.py",  # their validation and declarations
+    "registry/config_entries/shapes.py",  # generated
     "registry/model/format_version.py",  # the version that added each
 }
 """The modules that a new kind of route must change."""

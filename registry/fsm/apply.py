@@ -11,8 +11,7 @@ import structlog
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import log_entry
-from lictor.registry.model.format_version import NewerFormat, Since
-from lictor.registry.state.commands.format_hold import recorded_format
+from lictor.registry.model.format_version import NewerFormat
 from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.history import audit_log
@@ -117,8 +116,7 @@ def _record(tx: Transaction, batch: list[Applied], step: float) -> None:
         if retention.fair:
             state.audit.protect()
         protecting = bool(state.audit.protected_hash)
-        names_tokens = recorded_format(state) >= Since.FORMER_DESCRIPTIONS
-        if actions := describe(batch, protecting=protecting, names_tokens=names_tokens):
+        if actions := describe(batch, state, protecting=protecting):
             state.audit.record(actions, retention)
             tx.touch(audit_log.TOPIC)
         state.audit.evict(retention, state.time)

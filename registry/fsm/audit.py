@@ -20,11 +20,13 @@ from lictor.registry.model.audit import (
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.history import RecordAudit
 from lictor.registry.model.commands.txn import ApplyOperations
+from lictor.registry.model.format_version import Since
+from lictor.registry.state.commands.format_hold import recorded_format
 from lictor.registry.state.declarations import COMMANDS, Audit, command
 from lictor.registry.state.history.applied import Applied, Change
 from lictor.registry.state.history.audit_log import TOPIC
 from lictor.registry.state.permissions.check import management
-from lictor.registry.state.store import Transaction
+from lictor.registry.state.store import State, Transaction
 
 from . import audit_names
 
@@ -35,7 +37,7 @@ TRAFFIC: Final = frozenset(
 """The tables that applications keep changing. A change of any other has a protected record."""
 
 
-def describe(batch: Iterable[Applied], *, protecting: bool, names_tokens: bool) -> list[Action]:
+def describe(batch: Iterable[Applied], state: State, *, protecting: bool) -> list[Action]:
     """An action for each entry, unless the servers made it themselves and it changed nothing.
 
     Until the log is ``protecting``, they are those of the servers before format version 8.
@@ -62,7 +64,7 @@ def describe(batch: Iterable[Applied], *, protecting: bool, names_tokens: bool) 
         else:
             objects = audit_names.objects(write, applied.changes)
             is_protected = outcome == "changed" and not _is_traffic(applied)
-        former = _former_descriptions(applied.changes) if is_protected and names_tokens else None
+        former = _former_descriptions(state, applied.changes) if is_protected else None
         actions.append(
             (
                 applied.index,
@@ -79,8 +81,10 @@ def describe(batch: Iterable[Applied], *, protecting: bool, names_tokens: bool) 
     return actions
 
 
-def _former_descriptions(changes: list[Change]) -> dict[str, str] | None:
+def _former_descriptions(state: State, changes: list[Change]) -> dict[str, str] | None:
     """The descriptions of the first tokens that ``changes`` replaced or deleted, by accessor."""
+    if recorded_format(state) < Since.FORMER_DESCRIPTIONS:
+        return None
     tokens = (old for _, _, old, _, _ in metered(changes) if type(old) is ACLToken)
     described = islice((token for token in tokens if token.description), MAX_OBJECTS)
     return {it.accessor_id: it.description[:MAX_DESCRIPTION] for it in described} or None

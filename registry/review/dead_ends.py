@@ -18,6 +18,7 @@ from lictor.connect.discovery.config_entries import WILDCARD, TerminatingGateway
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.error_codes import ErrorCode
+from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.doctor.calls import Branch
 from lictor.registry.doctor.dead_ends import Catalog, Fault, fault_of
 from lictor.registry.doctor.facts import Skipped
@@ -36,7 +37,8 @@ from .facts import Facts
 from .paths import Path, paths_of_gateway, paths_of_service
 
 CHAIN_KINDS: Final = ("service-router", "service-splitter", "service-resolver")
-ROUTING_KINDS: Final = (*CHAIN_KINDS, TERMINATING, INGRESS, "http-route", "tcp-route")
+ROUTE_KINDS: Final = tuple(kind.name for kind in KINDS.values() if kind.is_route)
+ROUTING_KINDS: Final = (*CHAIN_KINDS, TERMINATING, INGRESS, *ROUTE_KINDS)
 """The kinds of the entries that decide where traffic goes."""
 
 
@@ -187,7 +189,9 @@ class _Comparison:
             for it in (each.service for each in metered(instances))
         )
         settings = (entries.resolver(service), entries.defaults(service))
-        return Catalog([*gateways, *(it for it in settings if it is not None)], instances), is_partial
+        return Catalog(
+            [*gateways, *(it for it in settings if it is not None)], instances
+        ), is_partial
 
     def _instances(
         self, question: ServiceHealth, datacenter: str

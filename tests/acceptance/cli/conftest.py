@@ -71,6 +71,15 @@ def theirs(words):
     return Outcome(done.returncode, masked(done.stdout), verdict(done.stderr))
 
 
+def without_remarks(words, stderr):
+    """``stderr`` without the remarks of a dry run, which Consul lacks."""
+    if words[:2] == ["config", "write"]:
+        return re.sub(rb"Warning: .*( has no effect with | --drain-time-s).*\n", b"", stderr)
+    if words[:1] == ["acl"]:
+        return re.sub(rb"(Warning:|Note: the token keeps) .*\n", b"", stderr)
+    return stderr
+
+
 @pytest.fixture
 def story(capfdbinary, monkeypatch, tmp_path):
     """Run lines with both tools. ``!`` marks setup for each tool, ``+`` shared setup.
@@ -83,11 +92,7 @@ def story(capfdbinary, monkeypatch, tmp_path):
         capfdbinary.readouterr()
         code = run(words)
         stdout, stderr = capfdbinary.readouterr()
-        if words[:2] == ["config", "write"]:  # Consul does not say what a data plane lacks
-            stderr = re.sub(rb"Warning: .*( has no effect with | --drain-time-s).*\n", b"", stderr)
-        if words[:1] == ["acl"]:  # Consul has no dry run
-            stderr = re.sub(rb"(Warning:|Note: the token keeps) .*\n", b"", stderr)
-        return Outcome(code, masked(stdout), verdict(stderr))
+        return Outcome(code, masked(stdout), verdict(without_remarks(words, stderr)))
 
     def play(text, elsewhere=None):
         lines = [line.strip() for line in text.strip().splitlines() if line.strip()]

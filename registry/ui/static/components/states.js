@@ -105,12 +105,12 @@ export function failure(error, needs) {
 }
 
 /**
- * An error as a sentence. A message in lower case is not capitalized: it may begin with a name.
+ * An error as a sentence. The agent's message is not capitalized: it may begin with a name.
  * @param {Error} error
  */
 export function inWords(error) {
-  const isFragment = error instanceof APIError && /^\p{Ll}/u.test(error.message);
-  return withFullStop(isFragment ? `The agent reports: ${error.message}` : error.message);
+  const isOfAgent = error instanceof APIError && error.code;
+  return withFullStop(isOfAgent ? `The agent reports: ${error.message}` : error.message);
 }
 
 /**
