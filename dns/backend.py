@@ -24,7 +24,7 @@ class Registry(LocalReader, Datacenters, Protocol):
     """What DNS needs of the registry."""
 
     def with_token(self, secret: str) -> Registry:
-        """The same registry, read with the token ``secret``."""
+        """A view of this registry that reads with the token ``secret``."""
 
 
 CACHEABLE: Final = frozenset({ServiceHealth, ReadNode, ExecuteQuery, ReadVirtualAddress})

@@ -168,7 +168,7 @@ class Difference:
         found = self.servers.dry_run([*self.changes, *records], with_all_flows=with_all_flows)
         self.steps, self.dead_ends, self.traffic = found.steps, found.dead_ends, found.traffic
         self.remarks = [remark for remark in found.remarks or () if remark.level != "refusal"]
-        """Those of the dry run; :meth:`require_valid` reports its refusals."""
+        """The remarks of the dry run; :meth:`require_valid` reports its refusals."""
         position = {step.id: at for at, step in enumerate(found.steps)}
         self.changes.sort(key=lambda change: (position.get(change.id, len(position)), change.id))
         locked = [

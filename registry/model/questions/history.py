@@ -48,7 +48,7 @@ class PlanUndelete(Question, frozen=True, tag="PlanUndelete"):
     key: str
     recurse: bool
     index: int = 0
-    """That of the delete; 0 for the latest."""
+    """The index of the delete; 0 for the latest."""
 
 
 class ReadKeyCoverage(Question, frozen=True, tag="ReadKeyCoverage"):

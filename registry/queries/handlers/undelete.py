@@ -164,7 +164,7 @@ def _may_lack_keys(state: State, delete: Delete, prefix: str, concerns: Concerns
 
 
 def _coverage_for(view: View, caller: Caller, question: ReadKeyCoverage, _: Matches) -> KeyCoverage:
-    """It needs the permission of the delete."""
+    """Read the coverage, for a caller who may make the delete."""
     if question.recurse:
         require_all(caller.authorizer, "key", question.key, "write")
     else:

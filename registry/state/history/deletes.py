@@ -42,7 +42,7 @@ class Delete(msgspec.Struct, frozen=True):
     after: int
     """An index before its first entry."""
     index: int
-    """That of its last entry."""
+    """The index of the delete's last entry."""
     commits: Sequence[Commit]
     """What the history still has of these entries."""
     prefix: str = ""
@@ -88,13 +88,13 @@ def newest_first(state: State, *, before: int = 0) -> Iterator[Delete]:
     commits = history.since(history.extent.floor, through=state.index, newest_first=True)
     for index, same in groupby(metered(commits), key=INDEX):
         first, *others = same
-        is_wanted = not before or index < before
+        is_selected = not before or index < before
         if type(first) is not DeleteStep:
-            if is_wanted:
+            if is_selected:
                 yield Delete(index - 1, index, [first, *others])
         elif _identity(first) not in seen:
             seen.add(_identity(first))
-            if is_wanted:
+            if is_selected:
                 yield _steps_of(state, first, through=index)
 
 

@@ -16,7 +16,7 @@ PREFIXES = ["", "a", "a/", "a/b/", "c/"]
 
 
 class Model:
-    """It knows only what each request changed, from the keys before and after it."""
+    """A model that knows only what each request changed, from the keys before and after it."""
 
     def __init__(self):
         self.rows = {}

@@ -27,9 +27,9 @@ class End(NamedTuple):
 
     name: str
     meshed: Sequence[CheckServiceNode] = ()
-    """Those that take its calls in the mesh."""
+    """The instances and proxies that take the service's calls in the mesh."""
     jobs: Sequence[CheckServiceNode] = ()
-    """Its proxies that only call."""
+    """The service's proxies that only make calls."""
     plain: Sequence[CheckServiceNode] = ()
     is_whole: bool = True
     """Whether the token may read all of them. That does not depend on a hidden service."""
