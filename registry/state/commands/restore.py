@@ -55,8 +55,8 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     """Swap in the staged state.
 
     Raises:
-        Refused: parts are missing, a migration from Consul forbids it, or the snapshot's cluster
-            had given up these servers' keys. The state is unchanged.
+        Refused: parts are missing, a migration from Consul forbids it, no token would manage ACLs,
+            or the snapshot's cluster had given up these servers' keys. The state is unchanged.
     """
     staged = _staged_restore(tx, command.id, command.parts)
     tx.state.staged = None

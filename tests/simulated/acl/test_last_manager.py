@@ -216,11 +216,20 @@ async def test_a_secondary_leaves_the_last_manager_to_the_primary(cluster, repli
 
 
 @simulated(1, **MANAGED)
-async def test_a_restore_that_drops_the_last_manager_keeps_its_requester(cluster):
+async def test_a_restore_that_drops_the_last_manager_needs_a_lasting_one(cluster):
     archive = await cluster.snapshot("s0", token=ROOT)
     await hand_over(cluster)
-    await cluster.call("s0", "PUT", "/v1/snapshot", archive, token=WRITER)
-    assert (await manages(cluster, ROOT), await manages(cluster, WRITER)) == (False, True)
+
+    async def new_manager(**fields):
+        body = {"Policies": [{"Name": "global-management"}], **fields}
+        return (await cluster.call("s0", "PUT", "/v1/acl/token", body, token=WRITER))["SecretID"]
+
+    expiring, lasting = await new_manager(ExpirationTTL="1h"), await new_manager()
+    for token in (WRITER, expiring):
+        status, _ = await cluster.request("s0", "PUT", "/v1/snapshot", archive, token=token)
+        assert (status, await manages(cluster, WRITER)) == (500, True)
+    await cluster.call("s0", "PUT", "/v1/snapshot", archive, token=lasting)
+    assert [await manages(cluster, it) for it in (ROOT, WRITER, lasting)] == [False, False, True]
 
 
 @with_acls(1)

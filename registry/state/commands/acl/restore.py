@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
-from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Link, secret_digest
+from lictor.registry.errors import Refused
+from lictor.registry.model.acl import MANAGEMENT_ID, Link, secret_digest
 from lictor.registry.model.commands.cluster import CompleteRestore
 from lictor.registry.model.records import UsedSeeds
 from lictor.registry.state.commands.seeds import MAX_REVOKED, deleted_tokens, token_seed
@@ -14,12 +17,20 @@ from lictor.registry.state.store import ONLY, State
 from .bootstrap import reset_index
 from .managers import lasting_managers
 
+NO_MANAGER: Final = (
+    "the snapshot was not restored: its tokens that manage ACLs were deleted since; restore it "
+    "with a token that has global-management, does not expire, and is not from a login"
+)
+
 
 def keep_revocations(state: State, restored: State, command: CompleteRestore) -> None:
     """Change ``restored``, which is about to replace ``state``.
 
     If that may take away a way to manage the restored cluster, the token that requests the restore
     stays. No other token does: the restore may be meant to undo a break-in.
+
+    Raises:
+        Refused: no lasting manager would be left, although the snapshot has one.
     """
     if consul_owns(restored):
         return  # the tokens are replicated from Consul
@@ -30,7 +41,7 @@ def keep_revocations(state: State, restored: State, command: CompleteRestore) ->
     if "acl" not in state.cursors.rows:  # or else the primary datacenter has the global tokens
         _keep_management(state, restored, command.requested_by, has_dropped_tokens=bool(deleted))
         if had_manager and not _has_manager(restored):
-            _make_manager(state, restored, command.requested_by)
+            raise Refused(NO_MANAGER)
     _record_displaced(state, restored)
 
 
@@ -110,16 +121,9 @@ def _keep_token(state: State, restored: State, accessor: str) -> None:
         or all(link.id != MANAGEMENT_ID for link in token.policies)
     ):
         return
-    if accessor not in restored.tokens.rows:
-        _make_manager(state, restored, accessor)
-
-
-def _make_manager(state: State, restored: State, accessor: str) -> None:
-    """Copy a token that has ``acl:write``, with global-management as its only link."""
-    token = state.tokens.rows.get(accessor)
-    if token is None or accessor == ANONYMOUS_ID:
+    if accessor in restored.tokens.rows:
         return
-    if restored.tokens.entry("secret", secret_digest(token.secret_id)).keys() - {accessor}:
+    if restored.tokens.count("secret", secret_digest(token.secret_id)):
         return
     if MANAGEMENT_ID not in restored.policies.rows:
         restored.policies.put(state.policies.rows[MANAGEMENT_ID], index=restored.index)
