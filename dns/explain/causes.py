@@ -42,6 +42,11 @@ class Selection(NamedTuple):
 NO_DNS_TOKEN: Final = Cause(
     "dns-token-unknown", "the agent's DNS token is unknown, deleted or expired", DNS_SETUP
 )
+HIDDEN_OWNER: Final = Cause(
+    "not-visible",
+    "the address may belong to a node or service that the caller's token may not read",
+    "Ask again with a token that may read all services and nodes.",
+)
 NO_SIDECAR_FIX: Final = "Register it with a sidecar_service, or look up its .service name."
 
 

@@ -239,7 +239,7 @@ class Diagnosis:
         owner = await self._value(FindAddress(address))
         if owner is None:
             if not reads_catalog(self.caller):
-                return causes.not_visible(f"node or service with the address {address}")
+                return causes.HIDDEN_OWNER
             return Cause("unknown-address", self.reply.reason, "Correct the address.")
         if owner.node not in self.dns.readable("node"):
             return self._unreadable(f"the node {quoted(owner.node)}")

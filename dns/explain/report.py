@@ -20,6 +20,9 @@ from .causes import Cause
 
 RCODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 
+OF_ALL_INSTANCES = frozenset({"tag", "port", "maintenance", "critical-check", "only-passing"})
+"""The causes that a hidden instance can make untrue."""
+
 
 class Evidence(msgspec.Struct, frozen=True):
     """Everything recorded while a query was resolved."""
@@ -39,6 +42,13 @@ class Evidence(msgspec.Struct, frozen=True):
     """Why a real query may get another reply."""
 
 
+def _reason(evidence: Evidence) -> str:
+    if (cause := evidence.cause) is None:
+        return evidence.reply.reason
+    is_partial = evidence.unseen and cause.code in OF_ALL_INSTANCES
+    return f"as far as the caller's token can see, {cause.reason}" if is_partial else cause.reason
+
+
 def explain(evidence: Evidence) -> DNSExplanation:
     """Build the explanation from ``evidence``."""
     trace, reply, query = evidence.trace, evidence.reply, evidence.query
@@ -52,7 +62,7 @@ def explain(evidence: Evidence) -> DNSExplanation:
         kind=type(lookup).__name__.removesuffix("Lookup"),
         lookup={name.capitalize(): str(value) for name, value in parts.items() if value},
         rcode=RCODES[reply.rcode],
-        reason=cause.reason if cause else reply.reason,
+        reason=_reason(evidence),
         cause=cause.code if cause else "",
         fix=cause.fix if cause else "",
         unseen=evidence.unseen,

@@ -136,8 +136,8 @@ def _readable(caller: Authorizer, question: Question, value: Any) -> Any:
         case catalog.ReadNode():
             return value if value.name in nodes else None
         case catalog.FindAddress():
-            is_seen = value.node in nodes and (not value.service or value.service in services)
-            return value if is_seen else None
+            # An address has one owner, so a visible one would show that no hidden one comes first.
+            return value if reads_catalog(caller) else None
         case catalog.ListNodes():
             return [node for node in value if node.name in nodes]
         case catalog.NameServices():

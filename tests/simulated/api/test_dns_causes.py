@@ -327,6 +327,30 @@ async def test_the_explanation_is_the_same_whether_or_not_a_hidden_record_exists
 
 
 @with_acls(1, **SETTINGS)
+async def test_a_hidden_node_neither_shows_nor_makes_the_explanation_untrue(cluster):
+    site = Site(cluster, 1)
+    await site.build()
+    rules = 'service "mix" { policy = "read" } node "public" { policy = "read" }'
+    token = await cluster.create_token(rules)
+
+    async def register(node, status):
+        check = {"Name": "up", "ServiceID": "mix", "Status": status}
+        body = {"Node": node, "Address": "10.7.7.7", "Service": {"Service": "mix"}, "Check": check}
+        await site.put("catalog/register", body)
+
+    async def explained():
+        questions = (("7.7.7.10.in-addr.arpa", "PTR"), ("mix.service.consul", "A"))
+        found = [await site.explain(*question, token=token) for question in questions]
+        return [(each["Reason"], each["Answers"]) for each in found]
+
+    await register("public", "critical")
+    alone = await explained()
+    await register("hidden", "passing")
+    assert await explained() == alone
+    assert all("caller's token" in reason for reason, _ in alone)
+
+
+@with_acls(1, **SETTINGS)
 async def test_an_alias_does_not_lead_to_a_hidden_service(cluster):
     site = Site(cluster, 1)
     await site.build()
