@@ -230,6 +230,10 @@ class Undelete(Record, frozen=True, kw_only=True):
     """
     incomplete: bool
     """Whether the delete may have removed other keys, whose names the servers no longer have."""
+    other_parts: tuple[int, ...]
+    """The indexes of deletes that may belong to this one, and whose keys are still missing. Before
+    format 14, the history recorded a large delete as several.
+    """
 
 
 class UndeletePlan(msgspec.Struct, frozen=True):

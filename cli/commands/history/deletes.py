@@ -48,6 +48,7 @@ class Undelete(msgspec.Struct, frozen=True, rename="pascal"):
     skipped: tuple[SkippedKey, ...]
     denied: int
     incomplete: bool
+    other_parts: tuple[int, ...]
 
     @property
     def missing(self) -> int:
@@ -130,9 +131,17 @@ def key_undelete(
         echo_data(to_json(response.value()))
     else:
         _print_undelete(done, dry_run=dry_run)
+    warnings = []
     if done.missing:
-        lost = f"{counted(done.missing, 'key')} cannot be brought back"
-        raise Failure(f"Warning: {lost}", code=EXIT_STILL_MISSING)
+        warnings.append(f"Warning: {counted(done.missing, 'key')} cannot be brought back")
+    if done.other_parts:
+        indexes = ", ".join(map(str, done.other_parts))
+        warnings.append(
+            "Warning: the history may have recorded this delete in parts, and keys of these are "
+            f"still missing: {indexes}. Repeat the command with -index for each."
+        )
+    if warnings:
+        raise Failure(*warnings, code=EXIT_STILL_MISSING)
 
 
 def _print_undelete(done: Undelete, *, dry_run: bool) -> None:

@@ -150,8 +150,20 @@ def plan_undelete(
         skipped=tuple(skipped),
         denied=denied,
         incomplete=question.recurse and _may_lack_keys(state, delete, question.key, concerns),
+        other_parts=tuple(_other_parts(state, delete, selection, may_write)),
     )
     return UndeletePlan(summary, tuple(entries))
+
+
+def _other_parts(
+    state: State, delete: Delete, selection: Selection, sees: Callable[[str], bool]
+) -> Iterator[int]:
+    if not selection.recurse:
+        return
+    for part in deletes.possible_parts(state, delete):
+        removed = deletes.removals(state, part, selection)
+        if any(deletes.is_last(state, each) and sees(each.key) for each in removed):
+            yield part.index
 
 
 def _may_lack_keys(state: State, delete: Delete, prefix: str, concerns: Concerns) -> bool:

@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from lictor.registry.limits.budget import metered, spend
+from lictor.registry.model.format_version import Since
 from lictor.registry.model.history import SkipReason
 from lictor.registry.model.records import KVEntry
 
@@ -23,6 +24,11 @@ from .records import Commit, DeleteStep, Version
 
 if TYPE_CHECKING:
     from lictor.registry.state.store import State
+
+LARGE_STEP: Final = 512
+"""Keys from which an entry may be a step: half of one, since the history can exclude some."""
+SPLIT_DURATION: Final = 300 * 10**9
+"""Nanoseconds within which the steps of one recursive delete are taken to lie."""
 
 
 class Selection(NamedTuple):
@@ -107,6 +113,26 @@ def removals(state: State, delete: Delete, selection: Selection) -> Iterator[Ver
                 later = state.history.after(KV, version.key, version.index)
                 if not (version.key in state.kv.rows if later is None else _existed(later)):
                     yield version
+
+
+def possible_parts(state: State, delete: Delete) -> Iterator[Delete]:
+    """The entries into which servers before format 14 may have split the command of ``delete``.
+
+    Such entries are large, but for the last, and follow each other quickly with one accessor.
+    """
+    if not delete.commits or type(delete.commits[0]) is DeleteStep:
+        return
+    for record in state.cluster_format.rows.values():
+        if record.version >= Since.DELETE_STEPS and record.modify_index < delete.index:
+            return
+    first = delete.commits[0]
+    for other in newest_first(state):
+        commit = other.commits[0]
+        is_near = abs(commit.time - first.time) <= SPLIT_DURATION
+        if is_near and commit.accessor == first.accessor and other.index != delete.index:
+            earlier = min(other, delete, key=INDEX)
+            if sum(len(each.versions) for each in earlier.commits) >= LARGE_STEP:
+                yield other
 
 
 def _existed(version: Version) -> bool:

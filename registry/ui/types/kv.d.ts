@@ -74,6 +74,7 @@ interface Undelete {
   Restored: string[];
   Skipped: { Key: string; Reason: string }[];
   Denied: number;
+  OtherParts: number[];
   Incomplete: boolean;
 }
 

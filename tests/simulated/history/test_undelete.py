@@ -250,16 +250,32 @@ async def test_split_deletes_stay_apart_in_pages_and_after_a_snapshot(cluster):
 
 @pytest.mark.usefixtures("small_steps")
 @simulated(1)
-async def test_a_split_delete_in_the_last_format_is_undone_step_by_step(cluster):
+async def test_a_delete_in_the_last_format_names_its_other_parts(cluster, lictor, monkeypatch):
+    monkeypatch.setattr("lictor.registry.state.history.deletes.LARGE_STEP", 2)
+    monkeypatch.setattr("lictor.registry.model.format_version.Since.DELETE_STEPS", 1000)
     keys = [f"a/{number}" for number in range(9)]
     await fill(cluster, *keys)
     for step in chunking.steps(state_of(cluster), DeleteTree("a/")):
         await cluster.apply(for_version(step, 13))
     rows = await deletes(cluster)
     assert [row["Count"] for row in rows] == [1, 4, 4]
-    for row in rows:
-        await cluster.call("s0", "PUT", f"{UNDELETE}/?recurse&deleted-at={row['Index']}")
+    assert (await lictor(cluster, "kv", "undelete", "-recurse", "a/")).code == 2
+    for position, row in enumerate(rows, 1):
+        done = await cluster.call("s0", "PUT", f"{UNDELETE}/?recurse&deleted-at={row['Index']}")
+        assert done["OtherParts"] == [each["Index"] for each in rows[position:]]
     assert sorted(stored(cluster)) == keys
+
+
+@pytest.mark.usefixtures("small_steps")
+@simulated(3)
+async def test_of_two_undos_at_once_neither_reports_a_newer_write(cluster):
+    keys = [f"app/{number:02}" for number in range(30)]
+    await fill(cluster, *keys)
+    await delete(cluster, "app/?recurse")
+    undos = (cluster.call(name, "PUT", f"{UNDELETE}/app/?recurse") for name in ("s1", "s2"))
+    first, second = await asyncio.gather(*undos)
+    assert sorted(first["Restored"] + second["Restored"]) == keys
+    assert {*reasons(first).values(), *reasons(second).values()} == {"present"}
 
 
 @with_acls(1)

@@ -103,11 +103,19 @@ async def undelete(request: Request) -> Reply[Undelete]:
             raise error.reworded(f"{error}; {done}, and a repeated undelete continues") from error
         restored += (step.key for step in batch if step.key not in taken)
         written += taken
-    skipped = (
-        *planned.skipped,
-        *(SkippedKey(key=key, reason="written") for key in sorted(written)),
-    )
+    skipped = (*planned.skipped, *await _overtaken(request, question, planned.index, written))
     return Reply.of(replace(planned, restored=tuple(restored), skipped=skipped))
+
+
+async def _overtaken(
+    request: Request, question: PlanUndelete, index: int, keys: list[str]
+) -> list[SkippedKey]:
+    """Why ``keys``, which another write created first, stay: that may have been an undelete too."""
+    if not keys:
+        return []
+    plan = (await request.server.read(replace(question, index=index))).value
+    known = {each.key: each for each in metered(plan.summary.skipped if plan else ())}
+    return [known.get(key) or SkippedKey(key=key, reason="written") for key in sorted(keys)]
 
 
 def _question(request: Request) -> PlanUndelete:

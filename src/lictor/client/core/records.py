@@ -195,6 +195,8 @@ class Undelete(Record, frozen=True):
     """How many keys stay deleted because the token may read but not write them."""
     incomplete: bool = False
     """Whether it may have removed other keys, whose names the servers no longer have."""
+    other_parts: tuple[int, ...] = ()
+    """The indexes of deletes that may be parts of this one, if that was made before format 14."""
 
 
 def config_entry(fields: Mapping[str, Any]) -> ConfigEntry:

@@ -21,9 +21,11 @@ const LOST = {
  * The keys that do not return.
  * @param {Undelete} undelete
  */
-function leftAlone({ Skipped, Denied, Incomplete }) {
+function leftAlone({ Skipped, Denied, Incomplete, OtherParts }) {
   const { lost = [], existing = [] } = Object.groupBy(Skipped, ({ Reason }) => (Reason in LOST ? "lost" : "existing"));
   return [
+    OtherParts.length > 0 &&
+      notice("warn", `The deletes at these indexes may be other parts of this one: ${OtherParts.join(", ")}.`),
     (lost.length > 0 || Denied > 0 || Incomplete) &&
       notice(
         "warn",
