@@ -5,7 +5,7 @@ Source: behaviour observed on Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, Literal, TypeAlias, override
@@ -206,10 +206,16 @@ def _respelled_keys(items: dict[str, Any]) -> Iterator[str]:
                 yield from _respelled_keys(block)
 
 
-def ignored_key(text: str) -> str:
-    """The first key of valid rules that has no effect, in words."""
+def doubtful_rule(text: str) -> str:
+    """The first part of valid rules that has no effect, or less than it seems to, in words."""
     unknown = min((key for key, _ in _unknown_items(_in_lower_case(items_of(text)))), default=None)
-    return "" if unknown is None else f"Rules: {_quoted(unknown)} is unknown, and has no effect"
+    if unknown is not None:
+        return f"Rules: {_quoted(unknown)} is unknown, and has no effect"
+    for rule in parse_rules(text):
+        is_one_key = rule.resource == "key" and not rule.is_prefix
+        if is_one_key and rule.access == "deny" and rule.name.endswith("/"):
+            return f"Rules: {rule} covers none of the keys in that folder; use key_prefix for them"
+    return ""
 
 
 def ineffective_denies(text: str) -> Iterator[str]:
@@ -233,7 +239,14 @@ def ineffective_denies(text: str) -> Iterator[str]:
         for block in items.get(kind, []):
             if any(_mentions(value, levels) for value in block.values() if type(value) is str):
                 yield f'a rule of {kind} has no name; write {kind} "NAME" {{ policy = ... }}'
+    yield from _misnamed(rules)
+
+
+def _misnamed(rules: Sequence[Rule]) -> Iterator[str]:
+    """Each deny whose name does not mean what it seems to, in words."""
     for rule in rules:
+        if rule.resource == "key" and rule.access == "deny" and rule.name.startswith("/"):
+            yield f"{rule} begins with a slash, which is no part of a key; remove the slash"
         # a key such as certs/*.example.com can exist
         is_pattern = rule.name.endswith("*") or "*" in rule.name.split("/")
         if is_pattern and ("deny" in {rule.access, rule.intentions} or _narrows(rule, rules)):

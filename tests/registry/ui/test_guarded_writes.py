@@ -206,6 +206,12 @@ WRITES = {
     "a deny is misspelled": writing_rules(
         'key-prefix "shop/payments/" { policy = "deny" }', "refusal", "key-prefix"
     ),
+    "a denied prefix begins with a slash": writing_rules(
+        'key_prefix "/shop/" { policy = "deny" }', "refusal", "/shop/"
+    ),
+    "a folder is denied as one key": writing_rules(
+        RULES + 'key "teams/pay/vault/" { policy = "deny" }', "warning", "key_prefix"
+    ),
     "a policy loses rules": writing_rules('mesh = "write"', "warning", "teams/pay/"),
     "the last manager loses its policy": unlinking("root", "global-management", "refusal", "ACLs"),
     "a token loses its policy": unlinking("team", "pay", "warning", "pay"),

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.error_codes import ErrorCode
-from lictor.registry.acl.policy import ignored_key
+from lictor.registry.acl.policy import doubtful_rule
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_decode import decode
 from lictor.registry.compat.json_syntax import InvalidJson
@@ -123,7 +123,7 @@ async def try_acl_writes(request: Request) -> Reply[ACLDryRunResponse]:
     for position, write in enumerate(writes):
         try:
             commands[position] = await _command(request, write)
-            found.append(await _ignored_rules(request, commands[position]))
+            found.append(await _doubtful_rules(request, commands[position]))
         except PermissionDenied:
             raise
         except (Refused, StatusError, TooLarge, InvalidJson, InvalidDuration) as error:
@@ -158,10 +158,10 @@ def _decoded(body: dict[str, Any], type_: type) -> object:
     return decode(msgspec.json.encode(body), type_)
 
 
-async def _ignored_rules(request: Request, command: ACLWrite) -> list[Remark]:
+async def _doubtful_rules(request: Request, command: ACLWrite) -> list[Remark]:
     if not isinstance(command, SetPolicy) or command.problem:
         return []
-    problem = await request.process_body(ignored_key, command.policy.rules)
+    problem = await request.process_body(doubtful_rule, command.policy.rules)
     return [Remark(level="warning", text=problem)] if problem else []
 
 
