@@ -36,7 +36,7 @@ from .subject import Subject
 from .visibility import Visibility, unreadable_part
 
 PROXY_SUFFIX: Final = "-sidecar-proxy"
-OTHER_TYPE: Final = "Ask for another record type, such as A, AAAA or SRV."
+OTHER_TYPE: Final = "Ask for another record type."
 
 ServiceName = zones.ServiceLookup | zones.IngressLookup | zones.VirtualLookup
 

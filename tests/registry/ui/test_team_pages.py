@@ -699,3 +699,33 @@ def test_a_team_takes_out_its_instances_and_is_asked_before_the_last(tab, api):
     tab.confirm("End maintenance")
     tab.shows("Nothing is in maintenance")
     assert healthy() == ["till-a", "till-b"]
+
+
+def test_a_maintenance_that_the_user_has_not_seen_is_neither_replaced_nor_ended(tab, api):
+    api.register("scale-a", {"Service": "scale"})
+
+    def start(reason):
+        api("PUT", "lictor/maintenance", {"ServiceName": "scale", "Reason": reason, "Force": True})
+
+    def reasons():
+        found = api("GET", "lictor/maintenance")
+        return [each["Reason"] for each in found if each["ServiceName"] == "scale"]
+
+    tab.go("services/scale/instances")
+    tab.click("Start maintenance")
+    start("keep out")
+    tab.dialog.get_by_label("Reason").fill("mine")
+    tab.confirm("Start maintenance")
+    expect(tab.dialog).to_contain_text("keep out")
+    look_at(tab, "maintenance-replace")
+    assert reasons() == ["keep out"]
+    tab.confirm("Replace that maintenance")
+    expect(tab.main.locator(".problems")).to_contain_text("mine")
+    tab.lacks("u000a")
+    expect(tab.main.locator("td", has_text="mine").first).to_be_visible()
+    tab.click("End")
+    start("again")
+    tab.confirm("End maintenance")
+    expect(tab.dialog).to_contain_text("again")
+    assert reasons() == ["again"]
+    api("DELETE", "lictor/maintenance?service-name=scale")

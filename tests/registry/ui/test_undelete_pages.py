@@ -168,3 +168,16 @@ def test_a_folder_that_does_not_exist_is_not_reported_as_deleted(tab, api):
     tab.confirm("Delete")
     expect(tab.dialog.get_by_role("alert")).to_contain_text("Nothing to delete")
     expect(tab.page.locator(".toast", has_text="Deleted")).to_have_count(0)
+
+
+def test_a_folder_that_has_grown_since_its_count_is_not_deleted(tab, api):
+    fill(api, "grown/a")
+    tab.go(f"kv/{PAY}/grown/")
+    tab.click("Delete folder")
+    expect(tab.dialog).to_contain_text("restored")
+    tab.dialog.get_by_role("checkbox").check()
+    expect(tab.dialog.get_by_text("restored")).to_be_hidden()
+    fill(api, "grown/b")
+    tab.confirm("Delete")
+    expect(tab.dialog.get_by_role("alert")).to_contain_text("2 keys")
+    assert api.value("grown/b") is not None

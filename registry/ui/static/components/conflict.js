@@ -19,10 +19,7 @@ export function conflict(theirs, ours, overwrite, comparison = diff(theirs, ours
     ];
   }
   return [
-    notice(
-      "bad",
-      "Not saved: the stored version is not the one that you began with. Merge it into yours, or replace it.",
-    ),
+    notice("bad", "Not saved: another version is stored. Merge it into yours, or replace it."),
     comparison,
     separateAction("Replace the stored version", overwrite),
   ];

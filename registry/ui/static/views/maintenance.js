@@ -1,12 +1,12 @@
 /** Maintenance: the list, the part of a page that shows what applies to it, and the dialogs. */
 
 import { badge, mono, time } from "../components/badges.js";
-import { confirm, dialog, field, form, input, select, toast } from "../components/form.js";
+import { confirm, dialog, field, form, input, select, separateAction, toast } from "../components/form.js";
 import { ifWritable, live } from "../components/live.js";
 import { button, heading, link, section } from "../components/page.js";
-import { empty } from "../components/states.js";
+import { empty, notice } from "../components/states.js";
 import { matching, pagedTable, results, toolbar } from "../components/table.js";
-import { APIError, request } from "../core/api.js";
+import { APIError, read, request } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { sameName, truncate } from "../core/format.js";
 import { to } from "../core/location.js";
@@ -45,6 +45,21 @@ function flagsOf(target) {
   return { node: Node, service: ServiceID, "service-name": ServiceName };
 }
 
+/**
+ * The maintenance that the cluster keeps for exactly `target`, if it has one.
+ * @param {Target} target
+ */
+async function storedFor(target) {
+  const keyOf = (/** @type {Target} */ each) => JSON.stringify(namesOf(each)).toLowerCase();
+  /** @type {Maintenance[]} */
+  const entries = await read(sources.maintenance);
+  return entries.find((entry) => entry.KeptBy === "cluster" && keyOf(entry) === keyOf(target));
+}
+
+/** @param {Maintenance} entry */
+const otherMaintenance = ({ Reason, StartedAt }) =>
+  notice("warn", "Another maintenance of it began ", time(StartedAt), Reason ? `: ${truncate(Reason, 200)}` : ".");
+
 /** @type {(signal: AbortSignal, target: Target) => void} */
 function askToStart(signal, target) {
   const [reason, duration] = [input("", { maxlength: 1024 }), select(DURATIONS, "")];
@@ -70,6 +85,26 @@ function askToStart(signal, target) {
       submit: () => start(true),
     });
 
+  /**
+   * @param {() => void} close
+   * @param {Maintenance} [seen] The maintenance that the user has agreed to replace.
+   * @returns {Promise<Child>}
+   */
+  async function submit(close, seen) {
+    const stored = await storedFor(target);
+    if (stored && stored.StartedAt !== seen?.StartedAt)
+      return [otherMaintenance(stored), separateAction("Replace that maintenance", () => submit(close, stored))];
+    try {
+      await start(false);
+      close();
+    } catch (error) {
+      if (!(error instanceof APIError && error.code === "conflict")) throw error;
+      close();
+      askAgain(error.message);
+    }
+    return null;
+  }
+
   dialog(signal, "Start a maintenance", (close) =>
     form({
       fields: [
@@ -80,16 +115,7 @@ function askToStart(signal, target) {
       action: "Start maintenance",
       command: () => command(false),
       cancel: button("Cancel", close),
-      async submit() {
-        try {
-          await start(false);
-          close();
-        } catch (error) {
-          if (!(error instanceof APIError && error.code === "conflict")) throw error;
-          close();
-          askAgain(error.message);
-        }
-      },
+      submit: () => submit(close),
     }),
   );
 }
@@ -103,8 +129,12 @@ function askToEnd(signal, entry) {
     action: "End maintenance",
     danger: false,
     async submit() {
+      const stored = await storedFor(entry);
+      if (stored && stored.StartedAt !== entry.StartedAt)
+        return [otherMaintenance(stored), "Nothing was ended. Close this and look at it again."];
       const ended = await request("DELETE", PATH, { query: { node, "service-id": service, "service-name": name } });
       toast(ended ? "Ended the maintenance" : "The maintenance had already ended");
+      return null;
     },
   });
 }

@@ -7,6 +7,7 @@ import { lictor, orCurl } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 
 const STAYS = "It stays in the history, and so in new snapshots. It can be read there, and restored.";
+const NO_HISTORY = "The history is off, so this cannot be undone.";
 const SNAPSHOTS = "Snapshots that were saved earlier keep it, so also replace a secret that has leaked.";
 
 /** @typedef {{command: string, run: () => Promise<unknown>}} Purge */
@@ -41,11 +42,13 @@ export const purgeEntry = (kind, name) =>
 export async function confirmDelete(signal, title, { detail, command, action = "Delete", undo, remove, purge, done }) {
   const { Enabled } = await read(sources.historyStatus);
   const erase = checkbox(false);
+  const kept = h("div", { class: "stack" }, Enabled ? undo || h("p", {}, STAYS) : h("p", {}, NO_HISTORY));
+  erase.onchange = () => kept.toggleAttribute("hidden", erase.checked);
   let removed = false;
   confirm(signal, title, {
     detail: [
       detail,
-      Enabled ? undo || h("p", {}, STAYS) : h("p", {}, "The history is off, so this cannot be undone."),
+      kept,
       option("Also purge it from this datacenter's history and disks. That cannot be undone.", erase),
       h("p", { class: "hint" }, SNAPSHOTS),
     ],

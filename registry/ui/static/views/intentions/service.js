@@ -10,7 +10,7 @@ import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
 import { actionBadge, actions, COLUMNS, defaultsOf, intentionLink, ruleSearch, ruleTable } from "./list.js";
 
-const HIDDEN = "Intentions between * and a service that your token may not read are not shown.";
+const HIDDEN = "An intention is shown only if your token may read those of its source or of its destination.";
 
 /** @param {string | undefined} namespace Only these have services. */
 const isDefault = (namespace) => !namespace || ["default", "*"].includes(namespace);

@@ -95,8 +95,11 @@ export async function askToDelete(signal, name, entry) {
     command,
     purge: purgeKeys(name, !entry),
     async remove() {
+      const now = await inspect(name, !entry);
       // the API reports the delete of a missing key as a success
-      if (isGone(await inspect(name, !entry))) throw new Error(`Nothing to delete any more. ${absent}`);
+      if (isGone(now)) throw new Error(`Nothing to delete any more. ${absent}`);
+      if (!(now instanceof Error || found instanceof Error) && now.Count > found.Count)
+        throw new Error(`Not deleted: the folder now has ${count(now.Count, "key")}. Close this and look at it again.`);
       if (!(await run())) throw new Error("Not deleted: the key has changed. Close this and look at it again.");
     },
     done() {

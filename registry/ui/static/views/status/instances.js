@@ -40,7 +40,7 @@ export function checkProblem(instances, proxies) {
   const others = new Set(all.map((each) => `${each.Node.Node}\n${idOf(each.Service)}`)).size - 1;
   const subject = `${idOf(Service) === Service.ID ? "Instance" : "The sidecar of"} ${idOf(Service)} on ${Node.Node}`;
   const more = others ? `, and ${count(others, "more instance is", "more instances are")} not healthy` : "";
-  const message = messageOf(check);
+  const message = messageOf(check).replace(/\s*\n\s*/g, " · ");
   return [
     {
       tone: toneOf(check.Status),
