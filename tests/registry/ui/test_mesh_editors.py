@@ -94,6 +94,17 @@ def test_a_deny_of_any_request_is_accepted(tab, api):
     assert permission["Action"] == "deny"
 
 
+def test_a_failed_dry_run_does_not_hold_up_a_deny(tab, api):
+    tab.page.route("**/dry-run", lambda route: route.fulfill(status=429, body="too busy"))
+    tab.open("intentions/create?source=web&destination=safe")
+    tab.field("Deny").check()
+    tab.click("Review")
+    expect(tab.dialog.locator("[data-level=warning]")).to_contain_text("too busy")
+    tab.confirm("Save anyway")
+    tab.shows("Precedence")
+    assert api("GET", "config/service-intentions/safe")["Sources"][0]["Action"] == "deny"
+
+
 def tab_to(tab, target):
     """Press Tab until ``target`` has the focus, which must then be visible."""
     expect(target).to_be_visible()

@@ -4,7 +4,7 @@ import { badge, mono, time } from "../components/badges.js";
 import { has } from "../components/remarks.js";
 import { notice } from "../components/states.js";
 import { table } from "../components/table.js";
-import { request } from "../core/api.js";
+import { APIError, request } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, number, visible } from "../core/format.js";
 
@@ -18,9 +18,15 @@ const MAX_EXPANDED = 3;
  * @param {ConfigEntry | null} entry
  * @returns {Promise<DryRun>}
  */
-export function dryRun(kind, name, entry) {
+export async function dryRun(kind, name, entry) {
   const body = entry ? { Entries: [entry] } : { Delete: [`${kind}/${name}`] };
-  return request("POST", "lictor/apply/dry-run", { body });
+  try {
+    return await request("POST", "lictor/apply/dry-run", { body });
+  } catch (error) {
+    // As in the commands, a failed check must not hold up a deny. The write reports its own error.
+    if (!(error instanceof APIError) || error.isUnanswered || error.isDenial) throw error;
+    return { Remarks: [{ Level: "warning", Text: `the change was not checked: ${error.message}` }], Traffic: null };
+  }
 }
 
 /**
