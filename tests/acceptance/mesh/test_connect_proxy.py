@@ -8,7 +8,7 @@ import signal
 import socket
 import ssl
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -108,7 +108,8 @@ def test_a_denied_caller_gets_nothing_from_a_server_first_protocol(mesh):
     with dial(mesh.local["web>greeter"]) as allowed:
         assert allowed.recv(100) == BANNER
     before = mesh.apps["greeter"].accepted
-    with dial(mesh.local["rogue>greeter"]) as denied:
+    # the reset can come before connect() has returned
+    with suppress(ConnectionResetError), dial(mesh.local["rogue>greeter"]) as denied:
         assert ends(denied)
     assert mesh.apps["greeter"].accepted == before
 

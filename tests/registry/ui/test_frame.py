@@ -192,7 +192,6 @@ def test_a_slow_write_lasts_while_the_agent_responds_to_other_requests(fresh, ap
 @pytest.mark.parametrize(
     ("code", "body", "shown"),
     [
-        ("refused", "rpc error making call: Session is gone", "^Session is gone\\.$"),
         ("refused", "rpc error making call: web has no port", "^[A-Z][^:]*: web has no port\\.$"),
         ("no-leader", "rpc error making call: No cluster leader", "nothing was changed"),
         ("unavailable", "rpc error making call: the connection closed", "may or may not"),

@@ -441,7 +441,7 @@ def test_http_permissions_are_edited_and_explained(tab, demo):
     tab.field("Header match").select_option("Present")
     tab.click("Move up")
     tab.click("Review")
-    tab.confirm("Save anyway")  # billing is a TCP service
+    tab.confirm("Save")
     tab.shows("PUT|POST /admin*, x-debug")
     header = [{"Name": "x-debug", "Present": True}]
     assert demo.get("connect/intentions/exact?source=web&destination=billing")["Permissions"] == [
