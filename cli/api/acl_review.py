@@ -24,6 +24,9 @@ UNCHECKED: Final = frozenset(
 """The agent has no dry run, or refuses access. The write then reports its own error, if any."""
 
 TOO_LARGE: Final = Remark(level="warning", text="the write is too large to be checked in advance")
+RULES_UNCHECKED: Final = Remark(
+    level="warning", text="this agent has no dry run, and may store a deny that has no effect"
+)
 
 
 class ACLWrite(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -52,6 +55,9 @@ def remarks_on(agent: HTTPClient, writes: Sequence[ACLWrite]) -> Sequence[Remark
     try:
         return agent.post(DRY_RUN, body={"Writes": writes}).decode(_DryRun).remarks
     except Refused as refused:
+        has_rules = any(write.kind == "policy" and not write.delete for write in writes)
+        if refused.status == HTTPStatus.NOT_FOUND and has_rules:
+            return (RULES_UNCHECKED,)
         if refused.status in UNCHECKED:
             return ()
         if refused.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
