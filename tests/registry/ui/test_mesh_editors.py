@@ -6,8 +6,8 @@ import json
 
 import pytest
 from playwright.sync_api import expect
-from support.browser import NARROW, WIDE
-from support.ui_site import look_at
+from support.browser import NARROW, WIDE, new_tab
+from support.ui_site import log_in, look_at
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
@@ -103,6 +103,37 @@ def test_a_failed_dry_run_does_not_hold_up_a_deny(tab, api):
     tab.confirm("Save anyway")
     tab.shows("Precedence")
     assert api("GET", "config/service-intentions/safe")["Sources"][0]["Action"] == "deny"
+
+
+def test_what_a_token_may_not_do_is_not_offered(context, proxy, api):
+    rules = """
+    node_prefix "" { policy = "read" }
+    service_prefix "" { policy = "read" }
+    service "mine" { policy = "write" }
+    key_prefix "" { policy = "write" }
+    key_prefix "top/secret/" { policy = "deny" }
+    """
+    api("PUT", "acl/policy", {"Name": "narrow", "Rules": rules})
+    secret = api("PUT", "acl/token", {"Policies": [{"Name": "narrow"}]})["SecretID"]
+    api("PUT", "kv/top/a", b"1")
+    api("PUT", "connect/intentions/exact?source=mine&destination=theirs", {"Action": "deny"})
+    api.register("rack", {"Service": "mine"})
+    for target in ({"Node": "rack"}, {"ServiceName": "mine"}):
+        api("PUT", "lictor/maintenance", target | {"Force": True})
+    with new_tab(context, f"{proxy}/consul") as tab:
+        tab.open("services")
+        log_in(tab, secret)
+        tab.go("maintenance")
+        expect(tab.main.locator("tr", has_text="All of mine").get_by_role("button")).to_be_visible()
+        expect(tab.main.locator("tr", has_text="Node rack")).to_be_visible()
+        expect(tab.main.get_by_role("button", name="End", exact=True)).to_have_count(1)
+        tab.go("kv/top/")
+        tab.click("Delete folder")
+        expect(tab.dialog.get_by_role("button")).to_have_text(["Close"])
+        tab.confirm("Close")
+        tab.go("intentions/create?source=mine&destination=theirs")
+        tab.click("Review")
+        expect(tab.dialog.locator("[data-level=refusal]")).to_be_visible()
 
 
 def tab_to(tab, target):

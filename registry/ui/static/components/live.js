@@ -6,6 +6,7 @@ import { h, patch, replace } from "../core/dom.js";
 import { withFullStop } from "../core/format.js";
 import { identity } from "../core/identity.js";
 import { navigation } from "../core/location.js";
+import { session } from "../core/session.js";
 import { watch } from "../core/watch.js";
 import { narrow } from "./diagram.js";
 import { failure, loading, notice } from "./states.js";
@@ -102,6 +103,36 @@ export function once(signal, needs, build) {
   return element;
 }
 
+/** @type {Map<string, boolean>} The decisions of `isWritable` for this page and token. */
+const writable = new Map();
+navigation.addEventListener("navigate", () => writable.clear());
+session.addEventListener("change", () => writable.clear());
+
+/**
+ * Whether the user may write the resource, for a row that `live` draws. It is false until the agent
+ * has decided, and the page is then drawn again.
+ * @type {(signal: AbortSignal, resource: string, name: string) => boolean}
+ */
+export function isWritable(signal, resource, name) {
+  const key = `${resource} ${name}`;
+  if (!writable.has(key)) {
+    writable.set(key, false);
+    mayOffer(signal, resource, name).then((allowed) => {
+      if (signal.aborted) return;
+      writable.set(key, allowed);
+      views.dispatchEvent(new Event("redraw"));
+    });
+  }
+  return Boolean(writable.get(key));
+}
+
+/**
+ * If the permission is unknown for another reason than the token, the write itself decides.
+ * @type {(signal: AbortSignal, resource: string, name: string) => Promise<boolean>}
+ */
+const mayOffer = (signal, resource, name) =>
+  mayAccess("write", resource, name, signal).catch((error) => !error.isTokenMissing);
+
 /**
  * `actions` if the user may write the resource, or else a note that names the missing permission.
  * @param {AbortSignal} signal
@@ -114,8 +145,7 @@ export function ifWritable(signal, [resource, name], ...actions) {
   /** @type {boolean | undefined} */
   let offered;
   async function check() {
-    // If the permission is unknown for another reason than the token, the write itself decides.
-    const allowed = await mayAccess("write", resource, name, signal).catch((error) => !error.isTokenMissing);
+    const allowed = await mayOffer(signal, resource, name);
     if (allowed !== offered) replace(element, allowed ? actions : note);
     offered = allowed;
   }

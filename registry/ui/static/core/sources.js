@@ -259,9 +259,6 @@ export const autopilotSettings = { path: "operator/autopilot/configuration", pol
 /** @type {Source<Member[]>} */
 export const members = { path: "agent/members", poll: 5, needs: "node:read" };
 
-/** @type {Source<Token | null>} */
-export const ownToken = { path: "acl/token/self", needs: "a token", fallback: null };
-
 /** @type {Source<Token[]>} */
 export const tokens = { path: "acl/tokens", needs: "acl:read" };
 

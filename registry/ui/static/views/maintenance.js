@@ -2,7 +2,7 @@
 
 import { badge, mono, time } from "../components/badges.js";
 import { confirm, dialog, field, form, input, select, separateAction, toast } from "../components/form.js";
-import { ifWritable, live } from "../components/live.js";
+import { ifWritable, isWritable, live } from "../components/live.js";
 import { button, heading, link, section } from "../components/page.js";
 import { empty, notice } from "../components/states.js";
 import { matching, pagedTable, results, toolbar } from "../components/table.js";
@@ -150,6 +150,10 @@ function subject({ Scope, Node, ServiceID, ServiceName, AbsentSince }) {
   return [named[Scope](), AbsentSince && h("p", { class: "hint" }, "Left the catalog ", time(AbsentSince))];
 }
 
+/** @type {(signal: AbortSignal, entry: Maintenance) => boolean} */
+const mayEnd = (signal, { Scope, Node, ServiceName }) =>
+  Scope === "node" ? isWritable(signal, "node", Node) : isWritable(signal, "service", ServiceName);
+
 /** @type {(signal: AbortSignal) => Column<Maintenance>[]} */
 const columns = (signal) => [
   { name: "In maintenance", cell: subject },
@@ -167,7 +171,7 @@ const columns = (signal) => [
     name: "Action",
     cell: (row) =>
       row.KeptBy === "cluster"
-        ? button("End", () => askToEnd(signal, row), "small")
+        ? mayEnd(signal, row) && button("End", () => askToEnd(signal, row), "small")
         : [
             `On ${row.Node}, run `,
             mono(lictor("maint", { datacenter: false, disable: true, service: row.ServiceID || undefined })),

@@ -2,7 +2,7 @@
 
 import { conflict } from "../../components/conflict.js";
 import { cancelTo, field, form, input, option, row, uniqueID } from "../../components/form.js";
-import { read } from "../../core/api.js";
+import { mayAccess, read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
@@ -100,7 +100,9 @@ export function editor(signal, from, until, stored) {
     entry = await readEntry(destination.value);
     const now = sourceOf(entry, source.value);
     const isExpected = [seen, draft()].some((each) => asText(each) === asText(now));
-    if (!isExpected && (now || original)) return conflict(asText(now), asText(draft()) ?? "", () => submit(now));
+    // a token that may not write gets the dry run's refusal, and no offer to replace
+    const isConflict = !isExpected && (now || original) && (await mayAccess("write", "intention", entry.Name, signal));
+    if (isConflict) return conflict(asText(now), asText(draft()) ?? "", () => submit(now));
     return review(signal, entry, source.value, draft(now));
   }
 

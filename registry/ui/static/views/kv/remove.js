@@ -3,7 +3,7 @@
 import { dialog, toast } from "../../components/form.js";
 import { button } from "../../components/page.js";
 import { notice } from "../../components/states.js";
-import { read } from "../../core/api.js";
+import { APIError, read } from "../../core/api.js";
 import { h } from "../../core/dom.js";
 import { count } from "../../core/format.js";
 import { navigate } from "../../core/location.js";
@@ -75,11 +75,14 @@ export async function askToDelete(signal, name, entry) {
   const { command, run } = entry ? remove(entry) : removeFolder(name);
   const absent = entry ? `The key ${name} does not exist.` : `No key begins with ${name}.`;
   const found = await inspect(name, !entry);
-  if (isGone(found)) {
-    return dialog(signal, "Nothing to delete", (close) =>
-      h("div", { class: "form" }, h("p", {}, absent), h("div", { class: "cluster" }, button("Close", close))),
+  /** @type {(title: string, text: string) => void} */
+  const decline = (title, text) =>
+    dialog(signal, title, (close) =>
+      h("div", { class: "form" }, h("p", {}, text), h("div", { class: "cluster" }, button("Close", close))),
     );
-  }
+  if (isGone(found)) return decline("Nothing to delete", absent);
+  if (found instanceof APIError && found.isDenial)
+    return decline("Access denied", `Your token may not delete ${entry ? name : `every key in ${name}`}.`);
   const locks = entry
     ? await lockWarning(entry.Session ? [entry] : [])
     : await read(sources.lockedKeys(name)).then(lockWarning, (error) =>
