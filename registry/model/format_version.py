@@ -26,7 +26,7 @@ class Additions(msgspec.Struct, frozen=True):
     values: Mapping[str, tuple[tuple[str, str], ...]] = {}
     """By class, the new values of older fields, each after its field's name. They are refused."""
     keys: Mapping[str, tuple[tuple[str, str], ...]] = {}
-    """The same for the new keys of free-form settings, in lower case and without underscores."""
+    """By class, the new keys of free-form settings, in lower case and without underscores."""
 
 
 ADDITIONS: Final[dict[int, Additions]] = {
